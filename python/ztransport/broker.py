@@ -277,6 +277,9 @@ class Broker:
                 yield subscription
             finally:
                 subscription.is_closed = stream.is_closed_by_peer
+                if block is None and name in partition._declaration.names:
+                    # Without `pubsub`, a program closes its stream whenever it exits normally.
+                    subscription.is_closed &= partition._places.has_successor(subscription)
                 if _has_gateway_stopped(stream):
                     partition._reserve(subscription, self._credit_timeout)
 

@@ -39,7 +39,7 @@ from ztransport._broker.budget import Budget
 from ztransport._broker.history import History
 from ztransport._broker.memory import MESSAGE_OVERHEAD
 from ztransport._broker.places import Places, Subscription
-from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_exit
+from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_exit, report_unseen
 from ztransport._broker.timers import Timers
 from ztransport._broker.wire import Block
 
@@ -62,6 +62,8 @@ _REVIEW_BYTES_PER_PARTITION: Final = 8 << 10
 
 _COMPACTED_BYTES_MAX: Final = 16 << 20
 """Bounds the messages that one compaction copies, because it blocks the event loop."""
+
+_UNDECLARED: Final = declarations.Declaration()
 
 _Key = TypeVar("_Key")
 
@@ -120,6 +122,7 @@ class Partition:
         Behind a gateway, a broker serves only some of its partitions. No subscriber would ever
         claim a place in the others.
         """
+        self._declaration = _UNDECLARED
         self._history: History | None = None
         self._refused_at: int | None = None
         """The oldest offset that was needed when a message was last refused."""
@@ -315,6 +318,7 @@ class Partition:
 
         Raises `Overloaded` if the partition has the maximum number of subscribers.
         """
+        self._declaration.unseen.discard(name or "")
         return self._subscribe(name, grace, None, None)
 
     @contextmanager
@@ -356,7 +360,10 @@ class Partition:
         return None if self._history is None or self._places.knows(name) else 0
 
     def _skipped_age(self, subscription: Subscription) -> float:
-        """Return the seconds since others last consumed a message that a new subscription skips."""
+        """Return the `wire.AGE` of a new subscription."""
+        name, start, block = subscription.name, subscription.offset, subscription._block
+        if missed := self._declaration.arrive(self._label, name, start, block):
+            return -missed
         return math.inf if subscription._has_resumed else time.monotonic() - self._consumed_at
 
     def _restore(self, offset: int) -> int:
@@ -402,6 +409,8 @@ class Partition:
             missed = max(0, self._places.consumed - place.offset)
             self._reports.place_lost(place.name, self._label, missed, reason)
         self._places.remove(place)
+        if not self._places.knows(place.name):
+            self._declaration.note_loss(self._label, place.name, place.offset)
         self._release()
         self._on_place_lost()
 
@@ -654,7 +663,8 @@ class Topics:
         # Offset 0 shows a subscriber that arrives late that it has missed nothing.
         begin = 0 if name in self._unused else self._forgotten_end
         made = Partition(*self._bounds, begin, label=label, on_place_lost=tidy)
-        made._declared, made._consumed_at = self._declared.get(name, ()), self._forgotten_at
+        made._declaration = self._declared.get(name, _UNDECLARED)
+        made._declared, made._consumed_at = made._declaration.names, self._forgotten_at
         made._budget, made._reports = self._budget, self._reports
         made._measure, made._find_memory = self._measure, partial(self._find_memory, name)
         made._keep_history(self._keeps_history)
@@ -665,7 +675,7 @@ class Topics:
         self._grace = grace
         for name in self._declared.keys() & self._topics.keys():
             for partition in self._topics[name].partitions:
-                for subscriber in self._declared[name]:
+                for subscriber in self._declared[name].names:
                     partition._start_grace(subscriber, grace)
 
     def _keep_history(self, is_kept: bool) -> None:
@@ -772,6 +782,9 @@ class Topics:
         for partition in self:
             for place in partition._places.sweep():
                 partition._release_place(place, "it is superseded")
+        for topic, declaration in self._declared.items():
+            report_unseen(topic, declaration.unseen)
+            declaration.unseen.clear()
         self._reports.shared_names(one._places.connected_processes() for one in self)
         self._compact()
         self._review()
@@ -779,7 +792,7 @@ class Topics:
     def _samples(self) -> Iterator[tuple[str, tuple[str, ...], float]]:
         """Yield the gauges and counters of the queues for `ztransport.metrics`."""
         absent = {name for one in self if one.absent_count for name in one._places.awaited()}
-        absent.update(name for topic in self._unused for name in self._declared[topic])
+        absent.update(name for topic in self._unused for name in self._declared[topic].names)
         unacknowledged = sum(one.end - one._places.needed for one in self)
         yield "broker_unacknowledged_messages", (), unacknowledged
         yield "broker_queued_messages", (), sum(map(len, self))

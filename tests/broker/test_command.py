@@ -151,3 +151,19 @@ def test_a_topic_may_have_the_name_of_a_setting(text, topic, config, caplog):
 def test_another_setting_below_a_table_is_logged(config, caplog):
     assert declared(config, '[subscribers]\ndrain_timeout = "9s"') == (("drain_timeout", "9s"),)
     assert "drain_timeout has no effect" in caplog.text
+
+
+def test_commas_separate_the_names_of_a_string_but_not_of_a_list(config, caplog):
+    found = declared(config, '[subscribers]\norders = "billing, shipping"\nparcels = ["a,b"]')
+    assert found == (("orders", "billing"), ("orders", "shipping"), ("parcels", "a,b"))
+    assert "write them as a list" in caplog.text
+
+
+@pytest.mark.parametrize("source", ["option", "variable"])
+def test_the_declarations_that_a_file_loses_are_logged(source, config, caplog, monkeypatch):
+    options = {"subscriber": ["orders=billing"]}
+    if source == "variable":
+        monkeypatch.setenv("ZTRANSPORT_SUBSCRIBER", *options.pop("subscriber"))
+    found = declared(config, '[subscribers]\norders = ["billing", "shipping"]', **options)
+    assert found == (("orders", "billing"),)
+    assert "broker.toml, and drops orders=shipping:" in caplog.text

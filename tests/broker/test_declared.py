@@ -171,3 +171,85 @@ def test_declarations_are_copied_and_may_repeat_a_name_and_reach_the_limits():
 def test_a_bad_declaration_is_refused_with_its_cause(subscribers, cause):
     with pytest.raises(zt.ConfigurationError, match=cause):
         Topics(subscribers=subscribers, topics_max=1, subscriptions_max=2)
+
+
+@pytest.mark.parametrize("has_gateway", [False, True])
+@pytest.mark.parametrize(("name", "start"), [("billing", 0), ("search", 1)])
+async def test_only_a_declared_stream_keeps_its_place_when_it_closes(name, start, has_gateway):
+    async with (
+        roles.broker(topics := Topics(subscribers=BILLING)) as broker,
+        roles.gateway(broker.node.address) as gateway,
+    ):
+        queue = topics.partition(b"orders", {})
+        for expected in (0, start):
+            async with roles.client(
+                (gateway if has_gateway else broker).node.address, name
+            ) as peer:
+                async with peer.open_stream("subscribe", b"orders") as stream:
+                    assert await roles.offset_of(stream) == expected
+                await until(lambda: not queue.subscribers_count)
+            read_by_another(topics, b"")
+
+
+async def test_the_old_stream_of_an_overlapping_deploy_leaves_no_second_place():
+    async with (
+        roles.broker(topics := Topics(subscribers=BILLING), drain_timeout=0) as broker,
+        roles.client(broker.node.address, "billing") as old,
+        roles.client(broker.node.address, "billing") as new,
+    ):
+        queue, streams = topics.partition(b"orders", {}), []
+        for peer in (old, new):
+            streams.append(await peer.open_stream("subscribe", b"orders"))
+            await anext(streams[-1])
+        queue.append([b""])
+        for places, stream in enumerate(streams):
+            await anext(stream)
+            stream.acknowledge(2)
+            stream.close()
+            await until(lambda left=1 - places: queue.subscribers_count == left)
+            assert queue.absent_count == places
+
+
+@pytest.mark.parametrize("partition", [0, "all"])
+@pytest.mark.parametrize("is_topic_kept", [True, False])
+async def test_a_lost_place_is_reported_once_even_at_the_first_start(partition, is_topic_kept):
+    gaps, topics = [], Topics(subscribers=BILLING, queue_messages_max=2)
+    async with roles.broker(topics) as broker, roles.client(broker.node.address, "billing") as peer:
+        topics._tidy()
+        if is_topic_kept:
+            topics.partition(b"orders", {})
+        for _ in range(6):
+            read_by_another(topics, b"")
+        for offset in (6, 7):
+            async with subscribe(peer, "orders", partition=partition, on_gap=gaps.append) as orders:
+                await publish(peer, "orders", b"")
+                assert ((await anext(orders)).offset, gaps) == (offset, [6])
+
+
+async def test_neither_a_second_reader_nor_one_that_has_unsubscribed_gets_a_gap():
+    async with roles.served(topics := Topics(subscribers={"orders": ["client"]})) as (_, peer):
+        read_by_another(topics, b"")
+        for _ in range(2):
+            async with (
+                subscribe(peer, "orders", on_gap=pytest.fail) as first,
+                subscribe(peer, "orders", on_gap=pytest.fail) as second,
+            ):
+                await first.unsubscribe()
+                await second.unsubscribe()
+            assert read_by_another(topics, b"").absent_count == 0
+
+
+def test_a_name_that_has_not_connected_after_a_minute_is_logged_once(caplog):
+    async def main():
+        topics = Topics(subscribers={"orders": ["biling", "client"], "unused": ["client"]})
+        async with roles.served(topics) as (_, peer):
+            async with subscribe(peer, "orders"):
+                pass
+            for seconds, lines in ((59, 0), (1, 2), (60, 2)):
+                clock.jump(seconds)
+                await trio.testing.wait_all_tasks_blocked()
+                assert len(caplog.messages) == lines
+
+    trio.run(main, clock=(clock := trio.testing.MockClock()))
+    assert "'biling' of 'orders' has not connected" in caplog.messages[0]
+    assert "'client' of 'unused' has not connected" in caplog.messages[1]

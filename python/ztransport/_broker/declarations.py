@@ -1,4 +1,4 @@
-"""Validates the subscribers that are declared for a broker's topics."""
+"""Validates and tracks the subscribers that are declared for a broker's topics."""
 
 from __future__ import annotations
 
@@ -7,15 +7,47 @@ from contextlib import suppress
 from typing import Final
 
 import ztransport as zt
+from ztransport._broker.wire import Block
 
 _NAME_BYTES_MAX: Final = 255
 """The maximum length of a topic's name, and of a node id."""
 
 
+class Declaration:
+    """The declared subscribers of one topic. It outlives the removal of the empty topic."""
+
+    def __init__(self, names: tuple[str, ...] = ()) -> None:
+        self.names = names
+        self.unseen = set(names)
+        """The names that have never subscribed, until they are logged."""
+        self._losses: dict[tuple[str, str | None], tuple[int, object]] = {}
+        """By partition and name, the offset of a lost place, and the reader that learns of it."""
+
+    def note_loss(self, partition: str, name: str | None, offset: int) -> None:
+        """Remember the offset of a lost place, unless an earlier loss is not reported yet."""
+        earlier = self._losses.get((partition, name))
+        if name in self.names and (earlier is None or earlier[1] is not None):
+            self._losses[partition, name] = offset, None
+
+    def arrive(self, partition: str, name: str | None, start: int, block: Block | None) -> int:
+        """Return how many messages a new stream skips because its name has lost a place.
+
+        Only the first reader learns of a loss, but on each of its streams, since one may fail.
+        """
+        self.unseen.discard(name or "")
+        offset, first = self._losses.pop((partition, name), (start, None))
+        reader = None if block is None else (block.process, block.number)
+        if offset >= start or first not in {None, reader}:
+            return 0
+        if reader is not None:
+            self._losses[partition, name] = offset, reader
+        return start - offset
+
+
 def checked(
     subscribers: object, topics_max: int, subscriptions_max: int
-) -> dict[bytes, tuple[str, ...]]:
-    """Return the distinct node ids of each topic that has any. Raises `ConfigurationError`."""
+) -> dict[bytes, Declaration]:
+    """Return the declaration of each topic that has node ids. Raises `ConfigurationError`."""
     if not isinstance(subscribers, Mapping):
         raise zt.ConfigurationError(
             f"subscribers must map topics to node ids, not {type(subscribers).__name__}:"
@@ -25,7 +57,7 @@ def checked(
     for topic, names in subscribers.items():
         key = _name(topic, "a topic with declared subscribers").encode()
         if node_ids := _node_ids(topic, names, subscriptions_max):
-            declared[key] = node_ids
+            declared[key] = Declaration(node_ids)
     if len(declared) > topics_max:
         raise zt.ConfigurationError(
             f"subscribers are declared for {len(declared)} topics, but the broker may have only"

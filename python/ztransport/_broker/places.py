@@ -110,6 +110,11 @@ class Places:
         """Whether a name has a place or a connected subscription."""
         return name in self._by_name
 
+    def has_successor(self, subscription: Subscription) -> bool:
+        """Whether a subscription's name is also subscribed on another connection."""
+        namesakes = self.connected.intersection(self._namesakes(subscription.name))
+        return any(one._connection != subscription._connection for one in namesakes)
+
     def join(
         self, name: str | None, position: int | None, connection: object, block: Block | None
     ) -> Subscription:

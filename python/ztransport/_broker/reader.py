@@ -246,7 +246,10 @@ class Reader:
             raise zt.NotSupported("the broker is too old to report its epoch: upgrade it")
         successor, rest = Feed(stream, first), first[POSITION.size :]
         if len(rest) == PARTITIONS.size + AGE.size:
-            successor.may_skip &= self._source.has_overlapped(*AGE.unpack(rest[-AGE.size :]))
+            (age,) = AGE.unpack(rest[-AGE.size :])
+            successor.may_skip &= self._source.has_overlapped(age)
+            if age < 0:  # The lost place becomes the position, from which `resume` counts the gap.
+                self.position = POSITION.pack(successor.start + int(age), successor.epoch)
             rest = rest[: -AGE.size]
         if len(rest) == PARTITIONS.size:
             self._source.check_partitions(*PARTITIONS.unpack(rest))

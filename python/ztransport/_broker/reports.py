@@ -120,6 +120,13 @@ class Reports:
             )
 
 
+def report_unseen(topic: bytes, names: Iterable[str]) -> None:
+    """Warn of the declared subscribers that have not connected during the first minute."""
+    text = "the declared subscriber %r of %r has not connected: start it, or correct its node_id"
+    for name in sorted(names):
+        _logger.warning(text, name, topic.decode())
+
+
 def report_exit(undelivered: int, awaited: int) -> None:
     """Warn of the messages that end with a broker."""
     if undelivered:

@@ -13,7 +13,10 @@ PARTITIONS: Final = Struct("<I")
 """The number of partitions of each topic."""
 
 AGE: Final = Struct("<d")
-"""The seconds since others last consumed a message that a new stream skips, or infinity."""
+"""The seconds since others last consumed a message that a new stream skips, or infinity.
+
+For a declared subscriber that has lost its place, it is minus the number of skipped messages.
+"""
 
 AGE_KEY: Final = "with_age"
 POSITION_KEY: Final = "with_epoch"

@@ -116,6 +116,9 @@ class Setting:
         except ValueError as error:
             raise ConfigurationError(f"{place}: {self.name} {error}") from None
 
+    def replaced(self, old: Any, new: Any, file: str, winner: str) -> None:
+        """Let a subclass report that ``winner`` overrides the value from a file."""
+
     def _parse_one(self, value: object) -> Any:
         if self.kind.parse is str and not isinstance(value, str):
             raise ValueError("must be one string, in quotation marks")
@@ -201,6 +204,7 @@ class Settings:
         for name, value in values.items():
             if self.given.get(name, value) != value:
                 self._warn_of_override(self.table[name], value, place, self._places[name])
+                self.table[name].replaced(self.given[name], value, self._places[name], place)
             self.given[name], self._places[name] = value, place
 
     def _warn_of_override(self, setting: Setting, value: object, winner: str, loser: str) -> None:

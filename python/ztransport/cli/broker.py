@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -13,6 +14,8 @@ from ztransport.cli._server import SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import BYTES, COUNT, SECONDS, Kind
 from ztransport.topics import Topics
+
+_logger = logging.getLogger("ztransport")
 
 
 def _declaration(text: str) -> tuple[str, str]:
@@ -38,8 +41,17 @@ class _Declarations(Setting):
                     f"{place}: the subscribers of {topic!r} must be a list of node ids: write, for"
                     ' example, "orders.eu" = ["billing"]'
                 )
+            if isinstance(given, str) and "," in given:
+                names = [name.strip() for name in given.split(",") if name.strip()]
+                text = "%s: the subscribers of %r are read as %s: write them as a list"
+                _logger.warning(text, place, topic, names)
             pairs += [(topic, name) for name in names]
         return tuple(pairs)
+
+    def replaced(self, old: Any, new: Any, file: str, winner: str) -> None:
+        if dropped := ", ".join("=".join(pair) for pair in old if pair not in new):
+            text = "%s replaces the subscribers of %s, and drops %s: declare all in one place"
+            _logger.warning(text, winner, file, dropped)
 
 
 TOPICS: Final = under(
