@@ -20,8 +20,7 @@ It keeps a connection to each broker, redials it when it is lost, and forwards c
 
 It sheds load with `Overloaded` when ``waiting_max`` requests wait for one broker, or ``relays_max``
 streams are open. One client can use at most half of ``waiting_max``, and ``limits.streams_max``
-streams. With several brokers, a client may have more requests running than one broker can hold, so
-that a frozen broker does not block its requests to the others.
+streams. `ztransport.pubsub` has a window for each broker, so a slow one delays no other.
 
 The gateway dials all brokers concurrently and serves once each was tried, so it may start before
 them. An unreachable broker is redialled, logged and listed in `Brokers.away`; its requests fail
@@ -45,7 +44,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._broker import layouts, wire
 from ztransport._broker.departures import Departures
-from ztransport._broker.overflow import Overflow, client_limits
+from ztransport._broker.lanes import Lanes
 from ztransport._core.redial import Backoff
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig
@@ -112,6 +111,7 @@ class Gateway:
         brokers._report_with(node)
         brokers._announce_layout()
         node.handle_prefix("", brokers.forward)
+        Lanes(node, (brokers.partitions, brokers.count), brokers.of, partial(_is_standard, brokers))
         node.handle_stream("publish", self._relay)
         node.handle_stream("subscribe", self._relay)
 
@@ -463,6 +463,14 @@ class Brokers:
         return {**found, "negotiated": agreed}
 
 
+_ROUTING: Final = (Brokers.forward, Brokers.of, Brokers.at)
+
+
+def _is_standard(brokers: Brokers) -> bool:
+    """Whether the program has overridden none of the methods that route a message."""
+    return all(getattr(brokers, one.__name__) == one.__get__(brokers) for one in _ROUTING)
+
+
 @asynccontextmanager
 async def open_brokers(
     addresses: Sequence[str],
@@ -514,14 +522,11 @@ async def open_gateway(
         **settings,
     )
     dialling = dataclasses.replace(limits, pending_calls_max=waiting_max)
-    window = limits.request_window_count
     async with (
         open_brokers(brokers, partitions, partial(open_node, limits=dialling)) as known,
-        open_node(address, limits=client_limits(limits, waiting_max, known.count)) as node,
+        open_node(address, limits=limits) as node,
     ):
         gateway = Gateway(node, known, relays_max)
-        if node._limits.request_window_count > window:
-            node.handle_prefix("", Overflow(known.of, window, waiting_max, known._tasks).forward)
         try:
             yield gateway
         finally:

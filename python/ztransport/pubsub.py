@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from time import monotonic
 from typing import Final, Literal, NamedTuple, Self
+from zlib import crc32
 
 import ztransport as zt
 from ztransport._broker.merge import Merge, open_merge
@@ -28,6 +29,9 @@ from ztransport._broker.servers import (
     may_be_from_broker,
     now,
 )
+from ztransport._lanes.calls import Publish, through_peer
+from ztransport._lanes.groups import through_group
+from ztransport._lanes.queues import Lanes
 from ztransport._ztransport import Notifier
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
@@ -48,6 +52,9 @@ async def publish(
 
     While the broker is unreachable, restarting or full, the call is retried. It never queues a
     message twice: an error that is not `Error.retry_safe` is raised at once.
+
+    Behind a gateway, each broker has its own queue, so a slow one delays no other. Concurrent calls
+    for one partition keep their order there, unless its queue is full.
 
     Args:
         peer: A broker, a gateway in front of brokers, or a group of such gateways.
@@ -72,23 +79,52 @@ async def publish(
         offset = await pubsub.publish(broker, "orders", b"tea", key="customer-12")
     """
     metadata = {} if key is None and partition is None else _route(key, partition)
-    metadata["topic"] = encoded(topic)
+    metadata["topic"] = topic.encode() if type(topic) is str else encoded(topic)
+    lanes = getattr(peer, "_lanes", "") if type(peer) is zt.Peer else None
+    if type(lanes) is Lanes:
+        call: Publish | None = Publish(peer, lanes, _number(metadata), timeout)
+    elif lanes and lanes == peer._local_address:  # type: ignore[union-attr]
+        call = None
+    else:
+        call = _begin(peer, _number(metadata), timeout)
+    began, left, pause, deadline = monotonic(), timeout, PAUSE_SECONDS_MIN, None
+    try:
+        while True:
+            try:
+                reply = await (
+                    peer.request("publish", payload, metadata=metadata, timeout=left)
+                    if call is None
+                    else call.attempt(payload, metadata, left)
+                )
+                return int.from_bytes(reply, "little")
+            except TEMPORARY as error:
+                if deadline is None:  # The loop's clock is too costly to read for every message.
+                    spent = monotonic() - began
+                    deadline = math.inf if timeout is None else now() + timeout - spent
+                # An attempt with too little time would time out, and leave the outcome unknown.
+                is_safe = isinstance(error, zt.Error) and error.retry_safe
+                if not is_safe or now() + 2 * pause > deadline or await peer._closes_within(pause):
+                    raise
+            left = None if timeout is None else max(0.0, deadline - now())
+            pause = min(2 * pause, _PAUSE_SECONDS_MAX)
+    finally:
+        if call is not None and call.is_held:
+            call.release()
+
+
+def _begin(peer: zt.Peer | zt.Group, number: int, timeout: float | None) -> Publish | None:
+    """Return a call on a lane. A subclass or a wrapper gets none: it may override `request`."""
     if type(peer) is zt.Group:
         peer._expect_upstream_errors(may_be_from_broker)
-    began, left, pause, deadline = monotonic(), timeout, PAUSE_SECONDS_MIN, None
-    while True:
-        try:
-            reply = await peer.request("publish", payload, metadata=metadata, timeout=left)
-            return int.from_bytes(reply, "little")
-        except TEMPORARY as error:
-            if deadline is None:  # The loop's clock is too costly to read for every message.
-                deadline = math.inf if timeout is None else now() + timeout - (monotonic() - began)
-            # An attempt with too little time would time out, and leave the outcome unknown.
-            is_safe = isinstance(error, zt.Error) and error.retry_safe
-            if not is_safe or now() + 2 * pause > deadline or await peer._closes_within(pause):
-                raise
-        left = None if timeout is None else max(0.0, deadline - now())
-        pause = min(2 * pause, _PAUSE_SECONDS_MAX)
+        return through_group(peer, number, timeout)
+    return through_peer(peer, number, timeout) if type(peer) is zt.Peer else None
+
+
+def _number(route: dict[str, bytes]) -> int:
+    """Return the number that selects a lane. The server rejects an invalid partition on any."""
+    if "partition" in route:
+        return int(route["partition"][:9]) if route["partition"].isdigit() else 0
+    return crc32(route["key"]) if "key" in route else 0
 
 
 class Delivery(NamedTuple):

@@ -31,6 +31,9 @@ from ztransport._core.node import Node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._group.group import Group
+from ztransport._lanes import wire as _lanes
+from ztransport._lanes.calls import Publish
+from ztransport._lanes.groups import GroupPublish
 from ztransport._types import Metadata, Payload
 from ztransport._ztransport import InThread, Message
 
@@ -79,6 +82,8 @@ def _instrument(tracer: Tracer) -> None:
     for owner, calls in ((Peer, CALLS), (Group, _GROUP_CALLS)):
         for name, kind in calls.items():
             _replace(owner, name, _calling(getattr(owner, name), tracer, kind))
+    for publish in (Publish, GroupPublish):
+        _replace(publish, "attempt", _publishing(publish.attempt, tracer))
     _replace(Peer, "open_stream", _opening(Peer.open_stream, tracer))
     for name in ("_handle", "_handle_prefix", "_handle_stream", "_handle_stream_prefix"):
         _replace(Node, name, _handling(getattr(Node, name), tracer))
@@ -106,6 +111,17 @@ def _calling(
     ) -> Any:
         with trace.use_span(_begin(tracer, peer, subject, kind), end_on_exit=True):
             return await call(peer, subject, *sent, metadata=_carried(peer, metadata), **named)
+
+    return traced
+
+
+def _publishing(attempt: Callable[..., Awaitable[bytes]], tracer: Tracer) -> Callable[..., Any]:
+    """Trace an attempt on a lane as the request for which it stands."""
+
+    async def traced(call: Publish, payload: Payload, metadata: Metadata, timeout: float) -> bytes:
+        span = _begin(tracer, call._server, _lanes.PLAIN, SpanKind.CLIENT)
+        with trace.use_span(span, end_on_exit=True):
+            return await attempt(call, payload, _carried(call._server, metadata), timeout)
 
     return traced
 
@@ -214,13 +230,16 @@ def _handling(register: Callable[..., None], tracer: Tracer) -> Callable[..., No
 
 
 def _handle(tracer: Tracer, handler: Callable[[Any], Any], message: Message | Stream) -> Any:
+    if (subject := message.subject) == _lanes.OPEN:
+        return handler(message)
+    subject = _lanes.PLAIN if subject.startswith(_lanes.PREFIX) else subject
     carrier = {key: value.decode("latin-1") for key, value in message.metadata.items()}
     callers = propagate.extract(carrier)
     span = tracer.start_span(
-        message.subject,
+        subject,
         callers,
         SpanKind.SERVER,
-        {**SYSTEM, "rpc.method": message.subject, "client.address": message.peer.address or ""},
+        {**SYSTEM, "rpc.method": subject, "client.address": message.peer.address or ""},
     )
     result = None
     try:

@@ -13,8 +13,10 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 import ztransport.sync as zt
+from tests.support import roles
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair, trio_only
-from ztransport import tracing
+from ztransport import open_group, tracing
+from ztransport.pubsub import publish
 
 
 @pytest.fixture
@@ -199,3 +201,24 @@ async def test_a_traced_request_that_finds_the_pool_full_is_safe_to_retry(backen
             await peer.request("wait", b"")
         may_end.set()
     assert refused.value.retry_safe
+
+
+@pytest.mark.parametrize("is_group", [False, True])
+async def test_a_publish_through_a_gateway_is_traced_as_one_request(
+    is_group: bool, recorded: InMemorySpanExporter
+) -> None:
+    async with (
+        roles.broker() as broker,
+        roles.gateway(*[broker.node.address] * 2) as gateway,
+        open_node(TrioBackend(), None) as node,
+    ):
+        address = gateway.node.address
+        server = await (open_group(node, [address]) if is_group else node.connect(address))
+        await publish(server, "jobs", b"")
+        assert gateway.node.peers[0]._open_lanes
+    *servers, client = spans = [
+        one for one in recorded.get_finished_spans() if one.name != "zt/layout"
+    ]
+    assert [(one.name, one.attributes["rpc.method"]) for one in spans] == [("publish",) * 2] * 3
+    for span in servers:
+        assert_parent_of(client, span)

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Final, Self, TypeVar, get_args, overload
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 from ztransport import _fork
 from ztransport._backends import base as _loop
@@ -669,7 +669,7 @@ class Node(Rotating):
         renews: bool = False,
     ) -> Peer:
         peer = self._dial(address, pooled, protocol, server_name, pool, renews)
-        peer._node_token = self._node_token
+        peer._node_token, peer._dialler = self._node_token, ref(self)
         if protocol == "grpc":
             peer._begin = self._begin
         return peer

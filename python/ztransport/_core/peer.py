@@ -29,12 +29,21 @@ class Peer(PeerHandle):
     and `TypeError` for an argument of the wrong type, such as a `str` payload.
     """
 
-    __slots__ = ("_begin", "_node_token", "_users")
+    __slots__ = ("_begin", "_dialler", "_lanes", "_node_token", "_open_lanes", "_users")
 
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a background task. It is set only if the peer is a gRPC server, to retry streams that
     the server refuses.
     """
+
+    _dialler: Callable[[], Any]
+    """A weak reference to the node that has dialled this peer. It is not set on an inbound peer."""
+
+    _lanes: Any
+    """A publisher's lanes to this peer, or the `local_address` of a connection that has none."""
+
+    _open_lanes: dict[str, dict[Peer, str | None]]
+    """At a gateway, this client's open lanes, with the broker connection that each has used."""
 
     _node_token: bytes
     """The token of the node that has dialled this peer. It is not set on an inbound peer."""

@@ -1,0 +1,224 @@
+"""One `ztransport.pubsub.publish` call on its lane, through a peer."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from ztransport._backends import base as _loop
+from ztransport._buffers import snapshot
+from ztransport._core.peer import Peer
+from ztransport._core.sending import before_failing
+from ztransport._errors import DeadlineExceeded, Error, NoHandler, Overloaded, ShuttingDown
+from ztransport._group.errors import detached
+from ztransport._lanes import wire
+from ztransport._lanes.queues import Lanes, Ticket
+from ztransport._ztransport import Notifier, Waiter
+from ztransport.config import check_seconds
+
+if TYPE_CHECKING:
+    from ztransport._core.node import Node
+    from ztransport._types import Metadata, Payload
+
+_ATTEMPT_SECONDS: Final = 0.25
+"""The time that a call must have left to be sent after a long wait in an outage."""
+
+_serials: Final = itertools.count()
+
+
+class Publish(Ticket):
+    """A call through a peer. It keeps its place between attempts, until `release`."""
+
+    __slots__ = ("_began", "_lanes", "_needs_timer", "_node", "_server")
+
+    def __init__(self, server: Any, lanes: Lanes, number: int, timeout: float | None) -> None:
+        self._server, self._lanes, self.number = server, lanes, number
+        self.serial, self.is_held, self.notifier = next(_serials), False, None
+        self._node: Node | None = None
+        """The node whose drain this attempt holds open."""
+        if type(timeout) is not float:
+            timeout = math.inf if timeout is None else check_seconds("timeout", timeout)
+        self._began = monotonic()
+        self.deadline = self._began + timeout
+        # A timer costs more than the request. If all earlier calls end sooner, they wake this one.
+        self._needs_timer = self.deadline < lanes.last_deadline
+        if self.deadline > lanes.last_deadline:
+            lanes.last_deadline = self.deadline
+
+    async def attempt(
+        self, payload: Payload, metadata: Metadata | None, timeout: float | None
+    ) -> bytes:
+        """Wait for the call's turn, and send it. This raises like `Peer.request`."""
+        peer, lanes, left = self._server, self._lanes, timeout
+        try:
+            while True:
+                self.lane = lane = lanes.by_broker[self.number % lanes.partitions % lanes.brokers]
+                if (subject := lane.flowing) is not None:
+                    lane.running.add(self)
+                else:
+                    payload = snapshot(payload)
+                    subject, left = await self._start(), self._left()
+                    self._bypass_if_plain(subject)
+                waiter = None
+                try:
+                    waiter = peer._request(subject, payload, left, metadata)
+                    await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
+                    reply: bytes = waiter.unwrap()
+                    self.lane.outage = None
+                except Error as error:
+                    if not self._note_failure(peer, subject, error):
+                        raise
+                except BaseException:
+                    if waiter is not None:
+                        waiter.cancel()
+                    raise
+                else:
+                    return reply
+                finally:
+                    self._stop()
+        except Error as error:
+            peer._name(error, wire.PLAIN, timeout)
+            await before_failing(peer._engine)
+            raise
+        finally:
+            if self._node is not None:
+                self._release_drain()
+
+    def _left(self) -> float:
+        return max(0.0, self.deadline - monotonic())
+
+    def _subject(self) -> str | None:
+        """Return the lane's subject, if it takes a call now."""
+        lane = self.lane
+        return None if lane.outage and lane.running else lane.subjects.get(self._server)
+
+    async def _start(self) -> str:
+        """Wait until the call may run, and return its subject. The first one opens the lane."""
+        check_seconds("timeout", self.deadline)
+        if not self.is_held and self.lane.outage is None:
+            self._hold_drain()
+        self.hold()
+        try:
+            while True:
+                lane = self.lane
+                if monotonic() >= self.deadline:
+                    raise self._overdue()
+                if lane.held[0] is not self:
+                    await (self._sleep() if self._needs_timer else self._woken())
+                elif lane.outage is not None and self._is_out_of_time():
+                    self.release()
+                    await _loop.running().sleep(self._left())
+                    raise self._overdue()
+                elif (subject := self._subject()) is not None:
+                    lane.running.add(self)
+                    self.release()
+                    lane.flowing = None if lane.held or lane.outage else subject
+                    return subject
+                else:
+                    await (self._wait_for_running() if lane.running else self._open())
+        except Error as error:
+            error.retry = "not_started"  # Whatever has failed, the message was not sent.
+            raise
+
+    def _stop(self) -> None:
+        lane = self.lane
+        lane.running.discard(self)
+        if not lane.running:
+            lane.replica = None
+            lane.wake()
+
+    def _note_failure(self, peer: Peer, subject: str, error: Error) -> bool:
+        """Close the lane if the call was refused. Return whether it only needs to be reopened."""
+        lane = self.lane
+        is_closed = type(error) is NoHandler and error.retry_safe and wire.PREFIX in error.text
+        # The plain subject serves all brokers, and the outage of one must not hold up the others.
+        is_outage = _is_outage(error) and not (subject == wire.PLAIN and peer._takes_calls)
+        if is_closed or is_outage:
+            self.hold()
+            lane.subjects.pop(peer, None)
+        if not is_closed:
+            lane.outage = detached(error) if is_outage else None
+        return is_closed
+
+    def _is_out_of_time(self) -> bool:
+        """Whether an attempt would probably time out, and so leave the outcome unknown."""
+        return self._left() < min((monotonic() - self._began) / 4, _ATTEMPT_SECONDS)
+
+    def _overdue(self) -> Error:
+        if self.lane.outage is not None:
+            return detached(self.lane.outage)
+        text = "the deadline passed while the message waited for the server to respond"
+        return DeadlineExceeded(text, "not_started")
+
+    def _woken(self) -> Waiter:
+        self.notifier = Notifier(self._server._engine)
+        return self.notifier.wait()
+
+    async def _sleep(self, seconds: float = math.inf) -> None:
+        await _loop.running().wait_bounded(self._woken(), min(seconds, self._left()), shield=False)
+        self.notifier = None
+        if not self._left():
+            raise self._overdue()
+
+    async def _wait_for_running(self) -> None:
+        await self._sleep()
+
+    async def _open(self) -> None:
+        await self._open_at(self._server, self._left())
+
+    async def _open_at(self, peer: Peer, seconds: float) -> None:
+        """Open the lane at a peer, and adopt that peer's layout."""
+        lane, source, reply = self.lane, self.lane.replica, b""
+        with suppress(NoHandler):
+            await (waiter := peer._request(wire.OPEN, wire.NUMBER.pack(self.number), seconds, None))
+            reply = waiter.unwrap()
+        subject = wire.PLAIN
+        if self.lane is not lane:  # Another call has adopted a layout meanwhile.
+            return
+        if len(reply) == wire.LAYOUT.size:
+            partitions, brokers = wire.LAYOUT.unpack(reply)
+            self._lanes.arrange(partitions, brokers, source)
+            subject = wire.subject(partitions, brokers, self.number)
+        elif peer is self._server:  # In a group, the other gateways may have lanes.
+            self._lanes.arrange(1, 1, None)
+        if not self.lane.running:
+            self.lane.subjects[peer] = subject
+
+    def _bypass_if_plain(self, subject: str) -> None:
+        """Let further calls on this connection go straight to the engine, once none is held."""
+        if subject == wire.PLAIN and not self.lane.held and self._server._lanes is self._lanes:
+            self._server._lanes = self._server._local_address
+
+    def _own_node(self) -> Node | None:
+        node: Node | None = getattr(self._server, "_dialler", lambda: None)()
+        return node
+
+    def _hold_drain(self) -> None:
+        """Make a drain wait for this call, as it would if the engine had it already."""
+        if self._node is None and (node := self._own_node()) and not node._is_draining:
+            node._count_handlers(1)
+            self._node = node
+
+    def _release_drain(self) -> None:
+        if (node := self._node) is not None and not node._is_closed:
+            node._count_handlers(-1)
+        self._node = None
+
+
+def _is_outage(error: Error) -> bool:
+    """Whether a refusal concerns the whole lane. A full topic must not hold up the others."""
+    if isinstance(error, Overloaded):
+        return error.retry_safe and "pending_" in error.text  # A limit of the engine's queue.
+    return error.retry_safe and isinstance(error, ConnectionError | ShuttingDown)
+
+
+def through_peer(peer: Peer, number: int, timeout: float | None) -> Publish | None:
+    """Return a call on new lanes, or `None` if the peer must do without."""
+    # After a reconnect, a lane must not overtake the calls that have bypassed it.
+    if peer.protocol != "zt/1" or (hasattr(peer, "_lanes") and peer._running_requests):
+        return None
+    peer._lanes = Lanes()
+    return Publish(peer, peer._lanes, number, timeout)

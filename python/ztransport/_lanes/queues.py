@@ -1,0 +1,119 @@
+"""The state of a publisher's lanes. These rules do no I/O."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections import defaultdict, deque
+from operator import attrgetter
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
+
+if TYPE_CHECKING:
+    from ztransport._core.peer import Peer
+    from ztransport._errors import Error
+    from ztransport._group.replica import Replica
+    from ztransport._ztransport import Notifier
+
+_SERIAL: Final = attrgetter("serial")
+
+_BATCH_MAX: Final = 1_024
+"""The most held calls that are woken together to be sent."""
+
+
+class Ticket:
+    """One call's place in its lane, over all its attempts."""
+
+    __slots__ = ("deadline", "is_held", "lane", "notifier", "number", "serial")
+
+    lane: Lane
+    serial: int
+    number: int
+    """The `wire.NUMBER` that selects the lane."""
+    deadline: float
+    is_held: bool
+    notifier: Notifier | None
+    """Set while the call's task sleeps."""
+
+    def hold(self) -> None:
+        """Queue the call behind those that began earlier."""
+        if not self.is_held:
+            self.is_held, held, self.lane.flowing = True, self.lane.held, None
+            if held and held[-1].serial > self.serial:
+                insort(held, self, key=_SERIAL)
+            else:
+                held.append(self)
+
+    def release(self) -> None:
+        """Remove a held call from the queue, because it is sent or has ended."""
+        self.is_held, held = False, self.lane.held
+        del held[0 if held[0] is self else bisect_left(held, self.serial, key=_SERIAL)]
+        self.lane.wake()
+
+
+class Lane:
+    """The calls for one broker. It keeps no peer alive, so a dropped one still closes."""
+
+    def __init__(self) -> None:
+        self.running: set[Ticket] = set()
+        """The calls that the engine has, in its queue or in flight."""
+        self.held: deque[Ticket] = deque()
+        self.subjects: WeakKeyDictionary[Peer, str] = WeakKeyDictionary()
+        """The subject to use at each peer where the lane is open."""
+        self.flowing: str | None = None
+        """Caches the subject of the last call, for as long as others may simply follow it."""
+        self.outage: Error | None = None
+        """The last refusal. Until a call gets through, only one at a time is sent."""
+        self.replica: Replica | None = None
+        """In a group, the gateway that has the running calls."""
+        self.active_at = 0.0
+        """When that gateway was chosen, or has last replied."""
+        self._batch, self._last_woken = _BATCH_MAX, -1
+
+    def wake(self) -> None:
+        """Wake the first held call, and those behind it that can follow or have timed out."""
+        if not self.held or self.held[0].notifier is None:
+            return
+        count = self._next_batch() if self.running and self.subjects and self.outage is None else 1
+        for index, ticket in enumerate(self.held):
+            if index >= count and ticket.deadline > monotonic():
+                break
+            if ticket.notifier is not None:
+                ticket.notifier.notify()
+                ticket.notifier, self._last_woken = None, ticket.serial
+
+    def _next_batch(self) -> int:
+        """Shrink the batch if calls have run out of turn, as Trio allows, and slept again."""
+        was_in_order = self.held[0].serial > self._last_woken
+        self._batch = min(4 * self._batch, _BATCH_MAX) if was_in_order else self._batch // 2 + 1
+        return self._batch
+
+
+class Lanes:
+    """The lanes to one peer or group. There is one until a gateway reports its layout."""
+
+    def __init__(self) -> None:
+        self.partitions = self.brokers = 1
+        self.by_broker: defaultdict[int, Lane] = defaultdict(Lane)
+        self.last_deadline = 0.0
+        """The latest deadline of any call so far."""
+
+    def arrange(self, partitions: int, brokers: int, source: Replica | None) -> None:
+        """Move all calls to the lanes of a layout, if it is new. Those lanes are not open yet."""
+        if (partitions, brokers) == (self.partitions, self.brokers):
+            return
+        old = self.by_broker.values()
+        self.partitions, self.brokers, self.by_broker = partitions, brokers, defaultdict(Lane)
+        tickets = (one for lane in old for one in (*lane.running, *lane.held))
+        for ticket in sorted(tickets, key=_SERIAL):
+            lane = self.by_broker[ticket.number % partitions % brokers]
+            if ticket.is_held:
+                lane.held.append(ticket)
+                # Another gateway may still have the old layout, and would undo this.
+                lane.replica = lane.replica or source
+            else:
+                lane.running.add(ticket)
+                lane.replica = ticket.lane.replica
+            ticket.lane = lane
+        for lane in self.by_broker.values():
+            lane.wake()

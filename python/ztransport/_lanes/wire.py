@@ -1,0 +1,26 @@
+"""The subjects and formats of lanes. docs/reference/broker.md describes them."""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final
+
+OPEN: Final = "zt/lane"
+"""The request that opens the lane of a `NUMBER`. Its reply is a `LAYOUT`, or empty: no lanes."""
+
+NUMBER: Final = Struct("<I")
+"""A partition's number, or the CRC-32 of a key."""
+
+LAYOUT: Final = Struct("<II")
+"""The numbers of partitions and of brokers."""
+
+PLAIN: Final = "publish"
+"""The subject for which a lane stands, and which errors and traces show."""
+
+PREFIX: Final = "zt/publish/"
+"""Begins the subject of each lane. An error that names one means that the lane is not open."""
+
+
+def subject(partitions: int, brokers: int, number: int) -> str:
+    """Return the subject for a `NUMBER`. A gateway with another layout has no handler for it."""
+    return f"{PREFIX}{partitions}/{brokers}/{number % partitions % brokers}"

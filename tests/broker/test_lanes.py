@@ -1,0 +1,264 @@
+"""A publisher has a queue for each broker behind a gateway, and nothing else shows that."""
+
+import itertools
+import weakref
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+import trio
+import trio.testing
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.links import linked
+from tests.support.waiting import until
+from ztransport._lanes import wire
+from ztransport.gateway import Brokers
+from ztransport.pubsub import publish
+from ztransport.topics import Topics
+
+WINDOW = 64
+LIMITS = zt.Limits(request_window_count=WINDOW, liveness_timeout_ms=3_600_000)
+SETTINGS = {"limits": LIMITS, "drain_timeout": 0}
+
+both_kinds = pytest.mark.parametrize("kind", ["peer", "group"])
+
+
+@asynccontextmanager
+async def deployed(kind, **bounds):
+    """Yield a client of two gateways, which reach the second of two brokers through a link."""
+    async with (
+        roles.broker(Topics(partitions=2, **bounds), **SETTINGS) as even,
+        roles.broker(Topics(partitions=2), **SETTINGS) as odd,
+        linked(odd.node.address) as link,
+        roles.gateway(even.node.address, link.address, partitions=2, **SETTINGS) as one,
+        roles.gateway(even.node.address, link.address, partitions=2, **SETTINGS) as two,
+        linked(one.node.address) as first,
+        linked(two.node.address) as second,
+        zt.open_node(None, cluster=roles.CLUSTER, node_id="shop", tls=None, **SETTINGS) as node,
+    ):
+        addresses = [first.address, second.address]
+        server = await (
+            node.connect(first.address) if kind == "peer" else zt.open_group(node, addresses)
+        )
+        await until(lambda: kind == "peer" or len(server.peers) == 2)
+        parts = {"gateways": (one, two), "fronts": (first, second)}
+        yield server, SimpleNamespace(even=even, link=link, node=node, **parts)
+
+
+@asynccontextmanager
+async def burst(server, count, payload=b"", **options):
+    """Publish during the block, and yield a list for the results in the order of the calls."""
+
+    async def send():
+        number = next(numbers)
+        try:
+            results[number] = await publish(server, "jobs", payload, **options)
+        except zt.Error as error:
+            results[number] = error
+
+    numbers, results = itertools.count(), [None] * count
+    async with trio.open_nursery() as nursery:
+        for _ in range(count):
+            nursery.start_soon(send)
+        for _ in range(2):
+            await trio.lowlevel.checkpoint()
+        yield results
+
+
+def running(*gateways):
+    return sum(peer.statistics().requests_running for one in gateways for peer in one.node.peers)
+
+
+@both_kinds
+@pytest.mark.parametrize("route", [{"partition": 1}, {"key": "a"}])
+@pytest.mark.parametrize("count", [WINDOW - 1, WINDOW, WINDOW + 1, 5 * WINDOW])
+async def test_a_burst_waits_in_order_for_a_frozen_broker_and_delays_no_other(kind, route, count):
+    async with deployed(kind) as (server, site):
+        site.link.stall()
+        async with burst(server, count, **route) as offsets:
+            await until(lambda: running(*site.gateways) == min(count, WINDOW))
+            assert await publish(server, "jobs", b"") == 0
+            site.link.restore()
+    assert offsets == list(range(count))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "size"), [(WINDOW, 256 << 10), (20, 2 << 20)])
+async def test_megabytes_for_a_frozen_broker_delay_no_other(count, size):
+    async with deployed("peer") as (peer, site):
+        site.link.stall()
+        async with burst(peer, count, bytes(size), partition=1) as offsets:
+            await until(lambda: running(*site.gateways) and peer.statistics().pending_calls)
+            assert await publish(peer, "jobs", bytes(size)) == 0
+            site.link.restore()
+    assert offsets == list(range(count))
+
+
+async def test_raw_requests_wait_in_the_ordinary_window():
+    async with (
+        roles.broker() as broker,
+        roles.gateway(*[broker.node.address] * 2) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        assert peer.statistics().request_credit == zt.Limits.request_window_count
+        replies = await peer.request_many(
+            "publish", [b""] * 6_000, metadata={"topic": b"t"}, timeout=None
+        )
+    assert [int.from_bytes(one, "little") for one in replies] == list(range(6_000))
+
+
+@both_kinds
+@pytest.mark.parametrize("has_lanes", [True, False])
+async def test_an_unreachable_broker_delays_no_other(kind, has_lanes):
+    async with deployed(kind) as (server, site):
+        for gateway in () if has_lanes else site.gateways:
+            gateway.node._remove_handler(wire.OPEN)
+        site.link.cut()
+        await until(lambda: all(one.brokers.away for one in site.gateways))
+        async with burst(server, 9, partition=1, timeout=None) as offsets:
+            await until(lambda: site.node.statistics().received.faults.messages >= 9)
+            assert await publish(server, "jobs", b"") == 0
+            site.link.restore()
+    assert (offsets if has_lanes else sorted(offsets)) == list(range(9))
+
+
+@both_kinds
+async def test_a_full_topic_delays_no_other_of_its_broker(kind):
+    async with deployed(kind, queue_messages_max=1) as (server, site):
+        async with burst(server, 2, timeout=None) as offsets:
+            await until(lambda: site.node.statistics().received.faults.messages)
+            assert await publish(server, "results", b"") == 0
+            with (queue := site.even.topics.partition(b"jobs", {})).subscribe() as worker:
+                queue.acknowledge(worker, 1)
+        assert offsets == [0, 1]
+
+
+@both_kinds
+@pytest.mark.parametrize("patient", [0, 1])
+async def test_the_timeout_covers_the_wait_for_a_lane_and_nothing_is_sent(kind, patient):
+    async with deployed(kind) as (server, site):
+        for front in site.fronts:
+            front.stall()
+        async with burst(server, patient, timeout=None):
+            async with burst(server, 5, timeout=0.02) as errors:
+                pass
+            for front in site.fronts:
+                front.restore()
+        assert await publish(server, "jobs", b"") == patient
+    assert {(type(one), one.retry_safe) for one in errors} == {(zt.DeadlineExceeded, True)}
+    assert all("'publish'" in str(one) and "zt/" not in one.request for one in errors)
+
+
+@both_kinds
+async def test_a_cancelled_first_call_leaves_the_opening_to_the_next(kind):
+    async with deployed(kind) as (server, site), trio.open_nursery() as outer:
+        for front in site.fronts:
+            front.stall()
+        async with trio.open_nursery() as inner:
+            for nursery in (inner, outer):
+                nursery.start_soon(publish, server, "jobs", buffer := bytearray(b"tea"))
+                await trio.testing.wait_all_tasks_blocked()
+            inner.cancel_scope.cancel()
+        buffer.clear()
+        for front in site.fronts:
+            front.restore()
+    assert site.even.topics.partition(b"jobs", {}).read(0, 9) == [b"tea"]
+
+
+@both_kinds
+async def test_a_drain_finishes_the_first_calls(kind):
+    async with deployed(kind) as (server, site), burst(server, 9) as offsets:
+        assert await site.node.drain(30)
+    assert offsets == list(range(9))
+
+
+@both_kinds
+async def test_closing_the_node_ends_the_held_calls(kind):
+    async with deployed(kind) as (server, site):
+        for front in site.fronts:
+            front.stall()
+        async with burst(server, 9, timeout=None) as errors:
+            await site.node.aclose()
+    assert all(one.retry_safe for one in errors)
+
+
+@pytest.mark.slow
+async def test_new_calls_leave_a_frozen_gateway_of_a_group(monkeypatch):
+    monkeypatch.setattr("ztransport._lanes.groups._SILENCE_SECONDS", 0.01)
+    async with deployed("group") as (group, site):
+        site.link.stall()
+        async with burst(group, 1, partition=1, timeout=None):
+            await until(lambda: running(*site.gateways))
+            (frozen := site.fronts[running(site.gateways[1])]).stall()
+            site.link.restore()
+            await trio.sleep(0.02)
+            assert await publish(group, "jobs", b"", partition=1) == 1
+            frozen.restore()
+
+
+@both_kinds
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("place", ["broker", "subject", "prefix"])
+async def test_a_programs_own_handler_gets_each_message_as_publish(kind, is_late, place):
+    def handle(message):
+        seen.append((message.subject, message.metadata))
+        return bytes([len(seen)])
+
+    seen = []
+    async with deployed(kind) as (server, site):
+        for _ in range(2 * is_late):
+            await publish(server, "jobs", b"")
+        for one in [site.even] if place == "broker" else site.gateways:
+            if place == "prefix":
+                one.node.handle_prefix("", handle)
+            else:
+                one.node.handle("publish", handle)
+        async with burst(server, 99) as offsets:
+            pass
+    assert (seen, offsets) == ([("publish", {"topic": b"jobs"})] * 99, list(range(1, 100)))
+
+
+async def test_a_subclass_of_brokers_forwards_each_message(monkeypatch):
+    class Recording(Brokers):
+        def forward(self, message):
+            seen.append(message.subject)
+            super().forward(message)
+
+    seen = []
+    monkeypatch.setattr("ztransport.gateway.Brokers", Recording)
+    async with deployed("peer") as (peer, _):
+        assert (await publish(peer, "jobs", b"", partition=1), seen) == (0, ["publish"])
+
+
+@both_kinds
+@pytest.mark.parametrize("partition", [-1, 2, 1 << 40, "all"])
+async def test_an_invalid_partition_is_rejected(kind, partition):
+    async with deployed(kind) as (server, _):
+        with pytest.raises(zt.Rejected, match=r"below 2.*request 'publish'"):
+            await publish(server, "jobs", b"", partition=partition)
+
+
+async def test_a_peer_gets_lanes_once_its_gateway_is_upgraded():
+    async with deployed("peer") as (peer, site):
+        site.gateways[0].node._remove_handler(wire.OPEN)
+        await publish(peer, "jobs", b"")
+        site.fronts[0].server, before = site.gateways[1].node.address, peer.local_address
+        await site.gateways[0].node.drain()
+        await until(lambda: peer.local_address != before)
+        site.link.stall()
+        async with burst(peer, 2 * WINDOW, partition=1):
+            assert await publish(peer, "jobs", b"") == 1
+            site.link.restore()
+
+
+async def test_lanes_cost_one_request_and_keep_no_peer_alive():
+    async with deployed("peer") as (_, site):
+        for server in (site.even, site.gateways[0]):
+            peer = await site.node.connect(server.node.address, pooled=False)
+            assert len({await publish(peer, "jobs", b"") for _ in range(5)}) == 5
+            counted, reference = peer.statistics(), weakref.ref(peer)
+            assert (counted.sent.requests.messages, counted.received.faults.messages) == (6, 0)
+            del peer
+            assert reference() is None

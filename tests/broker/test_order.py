@@ -1,0 +1,98 @@
+"""Concurrent publishes keep their order through restarts, failovers and changes of layout."""
+
+import itertools
+import random
+from contextlib import AsyncExitStack
+from functools import partial
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.links import linked
+from tests.support.waiting import until
+from ztransport.pubsub import publish
+from ztransport.topics import Topics
+
+LIMITS = zt.Limits(request_window_count=64, redial_base_ms=2, redial_cap_ms=10)
+
+
+class Site:
+    """Servers behind links. The brokers share their queues, which so record the arrival order."""
+
+    def __init__(self, nursery, links, rng):
+        self.topics, self._nursery, self._rng = Topics(partitions=12), nursery, rng
+        self.brokers, self.gateways, self._stops = links[:3], links[3:], {}
+
+    async def replace(self, link):
+        """Start a server at a link, and let its predecessor stop gracefully."""
+        if link in self.brokers:
+            opening = roles.broker(self.topics, limits=LIMITS)
+        else:
+            addresses = [one.address for one in self.brokers[: self._rng.randint(1, 3)]]
+            opening = roles.gateway(
+                *addresses, partitions=self._rng.choice([3, 4, 12]), limits=LIMITS
+            )
+        earlier = self._stops.get(link, trio.Event())
+        link.server, self._stops[link] = await self._nursery.start(self._serve, opening)
+        earlier.set()
+
+    async def _serve(self, opening, task_status):
+        async with opening as server:
+            task_status.started((server.node.address, stop := trio.Event()))
+            await stop.wait()
+
+    async def disturb(self):
+        link = self._rng.choice([*self.brokers, *self.gateways])
+        if self._rng.random() < 0.3:
+            link.cut()
+            link.restore()
+        else:
+            await self.replace(link)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(("gateways", "clients"), [(1, 1), (2, 1), (1, 6)])
+async def test_no_message_is_reordered_or_queued_twice(seed, gateways, clients, monkeypatch):
+    async def send(client):
+        payload = b"%d %05d" % (client, next(numbers))
+        try:
+            await publish(servers[client], "t", payload, key=rng.choice("aaaabcde"), timeout=None)
+            confirmed.add(payload)
+        except zt.Error as error:
+            errors.append(error)
+
+    def have_ended(count):
+        return len(confirmed) + len(errors) >= count
+
+    monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
+    rng, numbers, confirmed, errors, servers = random.Random(seed), itertools.count(), set(), [], []
+    async with AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        links = [await enter(linked()) for _ in range(3 + gateways)]
+        site = Site(nursery := await enter(trio.open_nursery()), links, random.Random(seed))
+        for link in links:
+            await site.replace(link)
+        addresses = [one.address for one in site.gateways]
+        for _ in range(clients):
+            node = await enter(zt.open_node(None, cluster=roles.CLUSTER, node_id="shop", tls=None))
+            opening = zt.open_group(node, addresses) if gateways > 1 else node.connect(*addresses)
+            servers.append(await opening)
+        for wave in range(6):
+            for number in range(600):
+                nursery.start_soon(send, number % clients)
+            await until(partial(have_ended, 400 * wave + 1))
+            await site.disturb()
+        await until(partial(have_ended, 3_600))
+        nursery.cancel_scope.cancel()
+    queues = [one.read(one.begin, len(one)) for one in site.topics]
+    queued = list(itertools.chain(*queues))
+    assert len(queued) == len(set(queued))
+    assert confirmed <= set(queued)
+    assert len(confirmed) > 1_800
+    assert not any(one.retry_safe for one in errors)
+    for queue, client in itertools.product(queues, range(clients)):
+        own = [one for one in queue if one in confirmed and one.startswith(b"%d" % client)]
+        assert own == sorted(own)
