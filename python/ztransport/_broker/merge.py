@@ -15,7 +15,7 @@ from ztransport._backends import base as _loop
 from ztransport._broker.reader import Reader
 from ztransport._broker.servers import Source, abandon
 from ztransport._broker.wire import BAD_REQUEST, PARTITIONS, PARTITIONS_QUERY, POSITION
-from ztransport._ztransport import Engine, Notifier
+from ztransport._ztransport import Notifier
 
 _MARK: Final = b"*"
 """The first byte of a topic's position. The position of each partition follows."""
@@ -42,8 +42,10 @@ class Merge:
     background task of its own. So an unreachable broker delays no other partition.
     """
 
-    def __init__(self, readers: list[Reader], engine: Engine) -> None:
-        self._readers = readers
+    def __init__(self, readers: list[Reader], loop: _loop.Loop, stack: ExitStack) -> None:
+        self._readers, self._loop, self._stack, engine = readers, loop, stack, loop.engine
+        self._unwatched = list(range(len(readers)))
+        """The readers without a task: at first, and after a program has cancelled all tasks."""
         self._position = bytearray(_MARK + b"".join(one.position or _UNKNOWN for one in readers))
         self._ready: deque[int] = deque()
         self._exhausted = [Notifier(engine) for _ in readers]
@@ -56,6 +58,8 @@ class Merge:
         """Mark a reader as ready whenever it has messages or a new stream. Runs until cancelled."""
         reader, on_tried = self._readers[number], partial(self._on_tried, number)
         try:
+            if number in self._ready:
+                await self._exhausted[number].wait()
             while True:
                 await reader.wait(on_tried)
                 self._ready.append(number)
@@ -63,7 +67,14 @@ class Merge:
                 await self._exhausted[number].wait()
         except Exception as error:
             self._error = self._error or error
+        finally:
+            self._unwatched.append(number)
             self._changed.notify()
+
+    def _keep_watching(self) -> None:
+        while self._unwatched and self._error is None:
+            watch = partial(self.watch, self._unwatched.pop(0))
+            self._stack.enter_context(self._loop.running(watch))
 
     def _on_tried(self, number: int) -> None:
         self._untried.discard(number)
@@ -97,6 +108,7 @@ class Merge:
 
     async def wait(self) -> None:
         """Wait until a partition may be ready, and raise the error that has ended any."""
+        self._keep_watching()
         if not self._ready and self._error is None:
             await self._changed.wait()
         if self._error is not None:
@@ -151,13 +163,12 @@ async def open_merge(
         Reader(source, {"partition": b"%d" % number}, own, on_gap)
         for number, own in enumerate(positions)
     ]
-    merge = Merge(readers, source.server._engine)
     # The loop's background tasks, because a nursery would wrap the block's exceptions in a group.
     async with _loop.running().serving(None) as loop:
         with ExitStack() as stack:
-            for number, reader in enumerate(readers):
+            merge = Merge(readers, loop, stack)
+            for reader in readers:
                 stack.callback(reader.close)
-                stack.enter_context(loop.running(partial(merge.watch, number)))
             stack.callback(merge._changed.notify)  # Another task may still be reading.
             await merge.begin()
             source.is_established = True
