@@ -38,7 +38,7 @@ import logging
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from struct import Struct
 from typing import Final, Unpack
 from weakref import WeakValueDictionary
@@ -47,7 +47,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._broker import layouts, wire
+from ztransport._broker import lanes, layouts, wire
 from ztransport._broker.departures import Departures
 from ztransport._lanes.wire import OPEN as _OPEN_LANE
 from ztransport._ztransport import Notifier
@@ -72,9 +72,6 @@ _TIDY_SECONDS: Final = 60.0
 
 _LAZY_CREDIT_TIMEOUT_SECONDS_MIN: Final = 1.0
 """With a shorter ``credit_timeout``, a lazy acknowledgement could be taken for a stall."""
-
-_BACKLOG_SECONDS_MAX: Final = 2.0
-"""How long a stop keeps refusing the messages that its gateways have queued."""
 
 PUSH_MESSAGES_MAX: Final = 4_096
 """The maximum batch of messages for one subscriber."""
@@ -177,7 +174,7 @@ class Broker:
         """How long a subscriber may leave its flow-control window full."""
         self._cuts = {"queue_full": 0, "credit_timeout": 0}
         self._subscriber_grace = subscriber_grace
-        self._is_draining, self._refusals = False, 0
+        self._is_draining = False
         self._publishers: set[trio.CancelScope] = set()
         self._subscribers: set[trio.CancelScope] = set()
         self._lazy_streams: set[zt.Stream] = set()
@@ -198,7 +195,6 @@ class Broker:
 
     def _publish_one(self, message: zt.Message) -> bytes:
         if self._is_draining:
-            self._refusals += 1
             raise zt.ShuttingDown(_STOPPING)
         try:
             offset = self.topics._append(message.metadata, message.payload)
@@ -379,24 +375,11 @@ class Broker:
         with trio.move_on_after(timeout):
             for partition in self.topics:
                 await partition.wait_delivered()
-            await self._refuse_backlogs()
+            await lanes.announce_stop(list(self._layouts._layouts))
         self.topics._note_shutdown()
         self.topics._set_grace(math.inf)  # The topics may outlive the event loop and its timers.
         for subscriber in self._subscribers:
             subscriber.cancel()
-
-    async def _refuse_backlogs(self) -> None:
-        """Wait until the gateways have no more requests queued for this broker.
-
-        Its successor would get those, ahead of the retries of the ones that it has refused.
-        """
-        before = None
-        with trio.move_on_after(_BACKLOG_SECONDS_MAX):
-            while before != (before := self._refusals):
-                # The first reply can precede the requests that the refusals have made space for.
-                for gateway in 2 * list(self._layouts._layouts):
-                    with suppress(zt.Error):
-                        await gateway._request("zt/ping", b"", None, None)  # This has no span.
 
 
 def _name_of(stream: zt.Stream) -> str | None:

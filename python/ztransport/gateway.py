@@ -46,6 +46,7 @@ from ztransport._broker import layouts, wire
 from ztransport._broker.departures import Departures
 from ztransport._broker.lanes import Lanes
 from ztransport._core.redial import Backoff
+from ztransport._lanes.wire import STOPPING as _BROKER_STOPPING
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig
 from ztransport.topics import SUBSCRIBER_KEY, partition_of
@@ -111,7 +112,8 @@ class Gateway:
         brokers._report_with(node)
         brokers._announce_layout()
         node.handle_prefix("", brokers.forward)
-        Lanes(node, (brokers.partitions, brokers.count), brokers.of, partial(_is_standard, brokers))
+        layout = brokers.partitions, brokers.count
+        Lanes(node, brokers._node, layout, brokers.of, partial(_is_standard, brokers))
         node.handle_stream("publish", self._relay)
         node.handle_stream("subscribe", self._relay)
 
@@ -532,6 +534,8 @@ async def open_gateway(
         finally:
             await gateway._answer_requests(min(_ANSWER_SECONDS_MAX, drain_timeout / 5))
             gateway.stop_relays()
+            with suppress(zt.Closed):  # With a handler, the dialler would wait for frozen brokers.
+                known._node._remove_handler(_BROKER_STOPPING)
             if drain_timeout < _COLLECT_SECONDS_MIN:
                 await gateway._wait_relays_ended(_COLLECT_SECONDS_MIN - drain_timeout)
 

@@ -53,7 +53,7 @@ class Site:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, 3, 19])
 @pytest.mark.parametrize(("gateways", "clients"), [(1, 1), (2, 1), (1, 6)])
 async def test_no_message_is_reordered_or_queued_twice(seed, gateways, clients, monkeypatch):
     async def send(client):

@@ -8,6 +8,9 @@ from typing import Final
 OPEN: Final = "zt/lane"
 """The request that opens the lane of a `NUMBER`. Its reply is a `LAYOUT`, or empty: no lanes."""
 
+STOPPING: Final = "zt/stopping"
+"""A broker's request to a gateway, which replies once it has nothing queued for that broker."""
+
 NUMBER: Final = Struct("<I")
 """A partition's number, or the CRC-32 of a key."""
 
