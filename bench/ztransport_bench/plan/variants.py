@@ -123,6 +123,11 @@ class Variant:
         return replace(self, protocol=protocol)
 
     @property
+    def _is_reference(self) -> bool:
+        """Whether it tracks the machine's speed, and so runs none of the user's code."""
+        return self.name in (REFERENCE.name, _OPEN_REFERENCE.name) and self.target is None
+
+    @property
     def has_front(self) -> bool:
         """Whether a proxy or the edge is in front of the server."""
         return self.shape is not None
@@ -177,6 +182,8 @@ def _variants() -> list[Variant]:
 VARIANTS = {variant.name: variant for variant in _variants()}
 REFERENCE = Variant("reference", PLAIN)
 """A plaintext echo without the user's code. Runs measure it to track the machine's speed."""
+_OPEN_REFERENCE = Variant("open-reference", PLAIN)
+"""The servers of the reference at an offered rate, which has the workload's own path."""
 
 
 def of_target(target: Target) -> Variant:

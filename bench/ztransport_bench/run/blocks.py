@@ -22,7 +22,7 @@ CLOSED: Load = "closed"
 # A seed of this size is exact in every JSON reader, even with a load generator's index added.
 SEED_BITS = 52
 REFERENCE_EVERY = 2
-"""Every nth closed-loop round also measures the reference echo, which tracks the machine's speed.
+"""Every nth round also measures the reference echo, which tracks the machine's speed.
 """
 
 
@@ -93,7 +93,9 @@ def _rounds(
 ) -> Iterator[tuple[int, Cell]]:
     load = CLOSED if series.rate is None else OPEN
     for number in range(series.first_round, series.rounds):
-        has_reference = load == CLOSED and number % REFERENCE_EVERY == 0
+        has_reference = (
+            load == CLOSED or series.variants is not None
+        ) and number % REFERENCE_EVERY == 0
         names = [*variants, REFERENCE.name] if has_reference else variants
         names = [one for one in names if series.variants is None or one in series.variants]
         for name in rng.sample(names, len(names)):

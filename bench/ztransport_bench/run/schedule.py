@@ -92,13 +92,17 @@ class Schedule:
         """Specify the measurement at `place`. `peak` is its variant's closed-loop throughput."""
         cell, seconds = place.cell, self._seconds(place.cell)
         warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
-        if cell.variant == variants.REFERENCE.name:
+        if _is_closed_reference(cell):
             variant = variants.REFERENCE
             return Asked(variant, REFERENCE_WORK, None, seconds, warm_up_s, keeps_connections=True)
         work, found = self._profile.work(cell.workload), self._calibrations[cell.workload]
         work = work.with_in_flight(found.in_flight.get(cell.variant, work.in_flight))
+        if cell.variant == variants.REFERENCE.name:
+            variant, work = self._open_reference(work)
+        else:
+            variant = self._variants[cell.workload][cell.variant]
         return Asked(
-            self._variants[cell.workload][cell.variant],
+            variant,
             work,
             cell.rate,
             seconds,
@@ -108,6 +112,20 @@ class Schedule:
             keeps_connections=True,
             round=place.round,
         )
+
+    def _open_reference(self, work: Workload) -> tuple[variants.Variant, Workload]:
+        """Return a plaintext echo on a workload's path.
+
+        If the workload is such an echo, servers that already run save the time of starting more.
+        """
+        echo = replace(work, handler=None, method=None, metadata=(), server=REFERENCE_WORK.server)
+        if work.bodies is not None:  # their mean size may differ from run to run
+            echo = replace(echo, bodies=None, payload_bytes=REFERENCE_WORK.payload_bytes)
+        for name in (*variants.TWINS, variants.PLAIN):
+            if echo == work and name in self._variants[work.name]:
+                return self._variants[work.name][name], work
+        servers = variants._OPEN_REFERENCE.speaking(work.protocol)
+        return replace(servers, is_cluster=work.is_cluster), echo
 
     def step(self, place: Place, peak: float, seconds: float) -> Asked:
         """Specify a window of the search for capacity, shortened if it would send too much.
@@ -143,4 +161,8 @@ class Schedule:
 
     def _seconds(self, cell: Cell) -> float:
         seconds = self._windows(cell.workload, cell.rate)[0]
-        return min(seconds, REFERENCE_S_MAX) if cell.variant == variants.REFERENCE.name else seconds
+        return min(seconds, REFERENCE_S_MAX) if _is_closed_reference(cell) else seconds
+
+
+def _is_closed_reference(cell: Cell) -> bool:
+    return cell.variant == variants.REFERENCE.name and cell.rate is None

@@ -78,7 +78,7 @@ class Session:
         self.target_latency_s = 0.0
         """The median latency of a single call to the slowest target."""
         self._running = set[str]()
-        """Each `Variant.group` that has been started since the last restart."""
+        """Each `Variant.group` and open-loop reference that was started since the last restart."""
 
     def __enter__(self) -> Self:
         # A gateway verifies its broker by the address that it dials.
@@ -357,6 +357,9 @@ class Session:
         """
         if spec.variant.group not in self._running and spec.variant != REFERENCE:
             self._start_group(spec.variant.group)
+        if spec.variant._is_reference and spec.rate and spec.variant.key not in self._running:
+            self._running.add(spec.variant.key)
+            self._start(spec.variant)
         measured, failures = None, list[str]()
         try:
             measured = self._measured(spec)

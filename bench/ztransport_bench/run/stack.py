@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -121,6 +121,8 @@ class Stack:
 
     def start_server(self, site: Site, role: str, host: str, broker: Endpoint | None) -> Endpoint:
         """Start a broker, or a gateway in front of one. Raises BenchError, OSError."""
+        if self.variant._is_reference:
+            site = replace(site, job=None, work=None)
         behind = self.variant.behind_gateway
         listened = behind if role == BACKEND else self.variant.listened
         if self.variant.protocol == GRPC:
@@ -164,7 +166,7 @@ class Stack:
         limits = [f"--{name.replace('_', '-')}={one}" for name, one in server.LIMITS.items()]
         if broker is not None:
             return ["ztransport.gateway", "--broker", address(*broker), *limits]
-        if site.job is not None and self.variant != REFERENCE:
+        if site.job is not None:
             return [server.__name__, str(site.job)]
         if self.variant.is_cluster:
             return [order_broker.__name__]
