@@ -14,6 +14,7 @@ figures. The package uses these terms:
 
 from __future__ import annotations
 
+import math
 import sys
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ from ztransport_bench import _lazy
 from ztransport_bench._compat.moved import Aliases
 from ztransport_bench.host.errors import BenchError as BenchError
 
-__all__ = ["answer", "latest", "load", "measure", "results"]
+__all__ = ["advice", "answer", "compare", "latest", "load", "measure", "results"]
 
 # The alias finder must precede Python's path finder, which would load a second copy of each module
 # in a moved package.
@@ -96,3 +97,23 @@ def results(runs: _lazy.Runs) -> list[dict[str, Any]]:
     from ztransport_bench.report import export
 
     return export.rows(runs.summary())
+
+
+def advice(runs: _lazy.Runs, rate: float, p99_ms: float) -> str:
+    """Say which variant carries `rate` messages a second with a p99 within `p99_ms`.
+
+    The text ends with a table of all variants. Raises BenchError unless both numbers are positive.
+    """
+    from ztransport_bench.report import budget
+
+    for name, value in (("rate", rate), ("p99_ms", p99_ms)):
+        if not hasattr(value, "__float__") or not 0 < value < math.inf:
+            raise BenchError(f"{name} must be a positive number, not {value!r}")
+    return budget.advice(runs.summary(), rate, p99_ms)
+
+
+def compare(a: _lazy.Runs, b: _lazy.Runs) -> str:
+    """Show two runs side by side, as `bench compare` does. Raises BenchError."""
+    from ztransport_bench.report.compare import of
+
+    return str(of(a.run, b.run))

@@ -182,7 +182,7 @@ def run_command(
         _option(
             "RATE",
             "Offered messages/s, such as 20k; repeatable. auto finds each capacity (default: "
-            "fractions of plaintext's capacity).",
+            "fractions of plaintext's peak throughput).",
             LOAD,
         ),
     ] = None,

@@ -43,6 +43,7 @@ NOTHING_ACCEPTED = (
     "the server accepted no message, so the figures are those of rejections: check the handler and "
     "its payload, and assert ztransport_cost.rejected_share"
 )
+NO_P99 = "p99_us is None, because a p99 needs 1,000 replies: raise `seconds`, `blocks` or `rate`"
 OF_THE_ID = ("profile", "workload", "variant", "without", "pattern", "rate")
 """The settings that choose a test's workloads and variants, and that name no file."""
 WITH_LATENCY = ("request-128", "request-128-x64")
@@ -107,6 +108,14 @@ class Cost:
         if tail.count >= P99_SAMPLES_MIN:
             return tail.p99_us
         return interleaved and max(interleaved, tail.p99_us or 0)
+
+    @property
+    def sustained_rate(self) -> float | None:
+        """The rate to plan with, at which this variant passed sustained load; None without one.
+
+        With `rate="auto"`, only the recommended variant gets that load near its capacity.
+        """
+        return self.figures.get("sustained_rate")
 
     @property
     def cores(self) -> float | None:
@@ -264,6 +273,8 @@ def ztransport_cost(request: pytest.FixtureRequest, ztransport_cell: Cell) -> Co
     found, seconds = _cost(measured, ztransport_cell)
     request.node.user_properties.extend(found.figures.items())
     _warn_if_all_rejected(request.node, found)
+    if "open" in found.costs and found.p99_us is None:  # pytest shows this if the test fails
+        request.node.add_report_section("setup", "ztransport", NO_P99)
     replay = request.node.stash.get(REPLAY, None)
     if replay is not None:
         replay.seconds = seconds
@@ -278,7 +289,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Print each run's summary and the path of its HTML page."""
     config = terminalreporter.config
     is_asked = config.getoption(DESTINATION, None) and not config.getoption("collectonly")
-    if is_asked and not config.stash[MEASUREMENTS]:
+    if is_asked and not config.stash[MEASUREMENTS] and not terminalreporter.stats.get("error"):
         terminalreporter.write_line(UNUSED)
     for found in _measured(config):
         from ztransport_bench.report import answer

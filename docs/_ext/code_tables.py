@@ -67,7 +67,7 @@ class ResultColumns(SphinxDirective):
     def run(self) -> list[nodes.Node]:
         """Return the table."""
         self.env.note_reread()
-        rows = [(f"`{name}`", one.meaning) for name, one in export._COLUMNS.items()]
+        rows = [(f"`{name}`", text) for name, (_, text) in export._COLUMNS.items()]
         return self.parse_text_to_nodes(_table(("Column", "Meaning"), rows))
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window
-from ztransport_bench import load, results
+from ztransport_bench import BenchError, advice, load, results
 from ztransport_bench.analysis import metrics, statistics
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run, open_run
@@ -308,7 +308,8 @@ def test_the_recommendation_interpolates_latency_between_the_offered_rates(summa
 
 
 def test_a_rate_that_was_not_offered_is_judged_by_throughput_and_gets_no_latency(summary):
-    text = " ".join(budget.advice(summary, 150_000, 1).split())
+    assert budget.advice(summary, 150_000, 1).startswith("No encrypted variant is shown to carry")
+    text = budget.recommendation(summary, 150_000)
     assert "It carries 150,000 messages a second. At 110,000 messages a second it adds" in text
     assert "Ruled out: TLS at nginx (reached 100,000/s)" in text
     assert "For latency, measure with --rate 150000." in text
@@ -429,3 +430,9 @@ def test_a_p99_without_an_interval_asks_for_blocks_rather_than_samples(record):
     run = open_run(record)
     run.windows[:] = [one for one in run.windows if one["block"] < 5]
     assert "(too few blocks for p99)" in budget.recommendation(statistics.summarise(run), p99_s=1)
+
+
+@pytest.mark.parametrize(("rate", "p99_ms"), [(0, 1), (float("nan"), 1), (1, -1), (1, "10ms")])
+def test_advice_needs_a_positive_rate_and_budget(record, rate, p99_ms):
+    with pytest.raises(BenchError, match="must be a positive number"):
+        advice(load(record), rate, p99_ms)

@@ -10,7 +10,7 @@ from ztransport_bench.analysis import coverage, statistics
 from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.comparisons import update_docs
-from ztransport_bench.report import answer, budget, charts, export, style
+from ztransport_bench.report import answer, budget, charts, details, export, style
 
 NGINX = "proxy-tls:nginx"
 CPU_US = {"plain": 20, "tls": 24, NGINX: 40}
@@ -43,6 +43,11 @@ def summary_of(rates, *more, change=lambda one: one, budget_s=0.005, **scenario)
 
 def next_check(summary):
     return next(iter(decide(summary)._evidence.to_check), None)
+
+
+def p99_rows(summary):
+    table = details(summary).split("\n\n")[1].splitlines()[2:]
+    return [[cell.strip() for cell in line.strip("|").split("|")] for line in table]
 
 
 def limits(summary):
@@ -99,7 +104,7 @@ def test_several_rates_give_a_row_each_and_every_variants_limit():
     found = answer.of(summary := summary_of(LADDER))
     assert "is 2,000 messages a second; 4,000/s failed (p99 8.0 ms)." in found.recommendation
     assert limits(summary)["TLS at nginx"] == ["1,000", "2,000", "p99 7.0 ms"]
-    assert [row[0] for row in found.sections[1].grid.rows] == ["1,000/s", "2,000/s", "4,000/s"]
+    assert [row[0] for row in p99_rows(summary)] == ["1,000/s", "2,000/s", "4,000/s"]
     assert next_check(summary) == ("tls", 2_000)
 
 
@@ -176,7 +181,7 @@ def test_a_ladder_is_valid_although_its_top_rates_fail_or_lack_variants(rate, is
 
     summary = summary_of(LADDER | {8_000: (30,)}, change=broken, ladder=True)
     assert (coverage.fault(summary) is None) == is_valid
-    assert answer.of(summary).sections[1].grid.rows[-1] == ["8,000/s", "30 ms", "-", "-"]
+    assert p99_rows(summary)[-1] == ["8,000/s", "30 ms", "-", "-"]
 
 
 def test_full_load_decides_between_variants_that_all_fill_their_core():

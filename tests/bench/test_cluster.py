@@ -238,7 +238,7 @@ def test_one_disturbed_window_makes_the_summary_rough_only_if_a_figure_uses_it(w
     summary = statistics.summarise(run)
     text = str(answer.of(summary))
     assert ("busy machine" in text, "Rough" in text) == (work == "cluster-echo", is_used)
-    assert "rough: the machine was busy" in report.details(summary)
+    assert "rough: with disturbed windows" in report.details(summary)
 
 
 def test_an_interrupted_run_does_not_recommend_a_variant_for_being_measured_first():

@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
+import ztransport
 from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window, write_run
+from ztransport_bench import measure
+from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.host.processes import BenchError
@@ -292,3 +295,60 @@ def test_other_programs_that_take_the_cores_cause_no_regression():
     for one in runs[0].windows + runs[1].windows:
         one["cpu_us"]["broker"] *= 0.4
     assert compare.of(*runs).regressions == []
+
+
+def at_a_rate(closed_speed=1.0, open_speed=1.0, cost=1.0, *, has_echo=True):
+    """Make a run on a machine whose closed and open loops have different speeds."""
+    run, noise = run_of(closed_speed, cost), random.Random(closed_speed)
+    costs = {"tls": 200 * cost} | ({"reference": 100} if has_echo else {})
+    for block in range(12):
+        for name, base in costs.items():
+            us = base / open_speed * noise.lognormvariate(0, 0.03)
+            own = {"costs": {"broker": us}, "latencies_ns": [round(2e3 * us)] * 100, "count": 1_000}
+            run.windows.append(
+                window(name, block, **own) | {"rate_asked": 1_000, "generation": block}
+            )
+    return run
+
+
+@pytest.mark.parametrize("metric", ["cpu", "p50", "p99"])
+@pytest.mark.parametrize("speeds", [(0.55, 0.9), (1.4, 0.85), (1, 0.7), (1, 1.2)])
+def test_figures_at_a_rate_are_corrected_by_the_echo_at_that_rate(metric, speeds):
+    for cost, regressions in ((1, 0), (1.43, 1)):
+        found = compare.of(at_a_rate(), at_a_rate(*speeds, cost), metrics=[metric])
+        assert (len(found.regressions), found.doubts) == (regressions, [])
+
+
+@pytest.mark.parametrize(("open_speed", "cost", "regressions"), [(0.55, 1, 0), (0.9, 1.43, 1)])
+def test_without_that_echo_a_rise_on_a_slower_machine_needs_the_closed_loop_to_confirm_it(
+    open_speed, cost, regressions
+):
+    found = compare.of(at_a_rate(has_echo=False), at_a_rate(0.55, open_speed, cost), 10, ["cpu"])
+    assert (len(found.regressions), found.faults) == (regressions, [])
+    assert "cannot tell" in found.verdict
+
+
+def test_an_echo_of_larger_messages_does_not_hide_their_cost():
+    larger = at_a_rate(open_speed=0.5)
+    larger.manifest["scenario"]["custom"] = {"payload_bytes": 65_536}
+    assert compare.of(at_a_rate(), larger, metrics=["cpu"]).regressions
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pattern", ["request", "cluster", "cluster-publish"])
+def test_the_echo_at_a_rate_has_the_workloads_path_but_not_its_handler(pattern, tmp_path):
+    def reject(_):
+        raise ztransport.Rejected(404, "no such order")
+
+    short = {"blocks": 1, "seconds": 0.3, "in_flight": 2, "connections": 2, "rate": [100, 200]}
+    runs = measure(
+        pattern=pattern, handler=reject, variant="tls", rtt="4ms", directory=tmp_path, **short
+    )
+    echoes = [
+        one for one in runs.run.windows if one["variant"] == "reference" and one["rate_asked"]
+    ]
+    assert {one["rate_asked"] for one in echoes} == {100, 200}
+    for one in echoes:
+        assert (one["rejected"], one["errors"], one["negotiated"]) == (0, {}, None)
+        assert bool(one["cpu_us"]["gateway"]) == pattern.startswith("cluster")
+        assert decoded(one, "response").value_at(0) > 4e6

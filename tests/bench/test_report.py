@@ -231,7 +231,7 @@ def test_a_run_measured_entirely_on_a_busy_machine_gives_a_rough_result_in_every
     sentence = verdict.sentence(summary)
     assert "% more server CPU" in sentence
     assert "busy machine" in answer.of(summary).conditions
-    assert "rough: the machine was busy" in report.details(summary)
+    assert "rough: with disturbed windows" in report.details(summary)
     assert "Rough: the machine was busy" in page.render(runs.run, summary)
     assert np.median(runs.where(variant="tls", counts=True)["cpu_us"]) == pytest.approx(
         4.6, rel=0.2

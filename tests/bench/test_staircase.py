@@ -14,10 +14,11 @@ from ztransport_bench import answer, load, measure, results
 from ztransport_bench.analysis import _staircase, statistics
 from ztransport_bench.analysis.decision import as_json, decide
 from ztransport_bench.analysis.record import Run, RunDirectory
+from ztransport_bench.analysis.sweep import main_sweep
 from ztransport_bench.cli import main
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.settings import RATE_MAX, Settings, profile_of
-from ztransport_bench.report import budget, compare, page
+from ztransport_bench.report import budget, charts, compare, page, words
 from ztransport_bench.run import _search
 from ztransport_bench.run import manifest as manifests
 from ztransport_bench.run.calibration import Calibration
@@ -78,27 +79,36 @@ def test_a_planted_share_is_found_although_the_machine_stalls_and_drifts(seed):
     assert {name: own.cause for name, own in found.ruled_out.items()} == {NGINX: "less capacity"}
 
 
-def test_the_answer_leads_with_the_shares_and_plans_only_with_a_sustained_rate():
+def test_the_answer_leads_with_the_recommendation_and_plans_only_with_a_sustained_rate():
     run = searched()
     assert "Plan with" not in budget.recommendation(statistics.summarise(run))
     summary = sustain(run, lambda rate: 10 * (rate > 20_000))
     found, text = decide(summary), budget.recommendation(summary)
-    assert text.startswith("Of plaintext's capacity with p99 within 10 ms, TLS in the process car")
+    assert [part.split()[0] for part in text.split(". ")[:2]] == ["Use", "Plan"]
     assert 10_000 < found.sustained_rate < 20_000 < found.capacity["tls"].rate
     assert f"Plan with {found.sustained_rate:,.0f} messages a second" in text
     assert found.capacity == decide(statistics.summarise(searched())).capacity
     assert "% of plaintext's capacity" in page.render(run, summary)
 
 
-def test_a_share_whose_interval_includes_plaintexts_capacity_is_no_measurable_cost():
-    run = searched(CAPACITIES | {"tls": 50_000, "mtls": 25_000}, stalls=0.05)
+@pytest.mark.parametrize(("stalls", "is_tie"), [(0, True), (0.05, False)])
+def test_a_share_is_no_measurable_cost_only_with_a_narrow_interval(stalls, is_tie):
+    run = searched(CAPACITIES | {"tls": 50_000, "mtls": 25_000}, stalls=stalls)
     text = budget.recommendation(statistics.summarise(run))
-    assert "For TLS in the process, the interval includes 100 %: no measurable cost." in text
+    assert ("no measurable cost" in text, "inconclusive" in text) == (is_tie, not is_tie)
+
+
+def test_the_latency_chart_reaches_each_variants_capacity():
+    summary = statistics.summarise(searched(blocks=2))
+    (panel,) = charts.latency(main_sweep(summary)).axes
+    ends = {line.get_label(): max(line.get_xdata()) for line in panel.lines}
+    for name, capacity in decide(summary).capacity.items():
+        assert ends[words.way(name)] >= capacity.rate
 
 
 def test_there_is_no_rate_to_plan_with_if_sustained_load_always_fails():
     summary = sustain(searched(), lambda _: 10)
-    assert (decide(summary).recommended, decide(summary).sustained_rate) == (("tls",), None)
+    assert (decide(summary).recommended, decide(summary).sustained_rate) == ((), None)
     assert "No rate to plan with: sustained load failed" in budget.recommendation(summary)
 
 

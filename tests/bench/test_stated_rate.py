@@ -138,7 +138,8 @@ def test_the_first_answer_shows_a_long_title_whole():
         (STATED, 215, "For small messages, TLS in the process is cheapest."),
         (STATED, 168, "TLS in the process and TLS at nginx show no clear difference"),
         (STATED, 155, "For small messages, TLS at nginx is cheapest."),
-        (LARGE, 546, f"At 64 KiB, {TIE}"),
+        (LARGE, 522, f"At 64 KiB, {TIE}"),
+        (LARGE, 546, "needs 5 % more CPU time than TLS in the process"),
         (LARGE, 650, "needs 25 % more CPU time than TLS in the process, and leaves"),
         (LARGE, 390, "needs 25 % less CPU time than TLS in the process, but leaves"),
     ],
@@ -262,8 +263,8 @@ def test_no_published_cpu_time_needs_more_than_the_servers_core_at_its_rate():
     page = published(run_of({STATED: (150, 168, 215, 540)}))
     row = next(line for line in page.splitlines() if line.startswith("| nginx mesh"))
     assert row.count("saturated") == 2
-    assert "That rate needs more than the servers' core with the nginx mesh." in page
-    assert "saturated" not in published(run_of({STATED: (150, 168, 215, 480)}))
+    assert "That rate fills the servers' core with the nginx mesh." in page
+    assert "saturated" not in published(run_of({STATED: (150, 168, 215, 440)}))
 
 
 def test_publishing_refuses_an_unfinished_run():
@@ -289,4 +290,21 @@ def test_a_cost_whose_interval_includes_zero_is_no_measurable_cost_with_its_uppe
 @pytest.mark.parametrize(("high", "shown"), [(45, "+40 ±10"), (90, "+30 to +90")])
 def test_a_measurable_cost_is_never_shown_with_an_interval_that_reaches_zero(high, shown):
     more = Estimate(40, 30, high, blocks=6, generations=6)
-    assert (_added_costs.ceiling(more), _added_costs.amount(more, "+")) == (None, shown)
+    assert _added_costs.amount(more, "+") == shown
+
+
+def test_a_wide_interval_is_inconclusive_on_the_terminal_and_in_the_manual():
+    run = run_of({STATED: (150, 168, 168, 330), LARGE: (300, 520, 520, 1_200)})
+    for one in (one for one in run.windows if one["variant"] == "tls"):
+        one["cpu_us"]["broker"] *= 1.3 ** (-1) ** one["block"]
+    for text in (text_of(run), published(run)):
+        assert "has an inconclusive cost in" in text
+        assert "TLS at nginx may need more or less CPU time" in text
+        assert "no measurable cost" not in text
+        assert "about the same" not in text
+
+
+def test_the_first_answer_shows_no_rate_but_the_users():
+    run = run_of()
+    run.manifest["scenario"]["rates_asked"] = [20_000]
+    assert "2,000/s" not in provisional.text(run)

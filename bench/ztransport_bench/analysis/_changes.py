@@ -2,7 +2,8 @@
 
 Separate runs cannot be paired, and a machine's speed drifts by more than a usual threshold. So each
 run also measures a reference, a plaintext echo without the user's code, and the reference's change
-is divided out. That needs the same reference load and the same build of ztransport in both runs.
+is divided out. It needs the same build of ztransport in both runs. A closed loop drifts far more
+than an open one, so each has a reference of its kind. Older records have only the closed one.
 Not every workload follows the reference, so a regression must also show in the measured figures.
 """
 
@@ -10,7 +11,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from operator import attrgetter
 from statistics import fmean, geometric_mean
 
 from ztransport_bench.analysis import _tails, histograms, intervals, metrics, validity
@@ -24,11 +26,14 @@ from ztransport_bench.host.placement import BROKER_SIDECAR
 from ztransport_bench.plan.variants import REFERENCE
 
 METRICS = (st.THROUGHPUT, st.P50, st.P99, st.CPU)
+GAUGES = {st.THROUGHPUT: st.THROUGHPUT, st.CPU: st.SERVER_CPU, st.P50: st.P50, st.P99: st.P50}
+"""The reference's metric that corrects each figure. Its own p99 would add stalls, not speed."""
 SAME_BUILD = ("library_sha256", "python")
+SAME_PATH = ("pattern", "via", "payload_bytes", "connections", "publishers")
 MEASURED_SHARE_MIN = 0.5
 """The part of a loss that must show without the correction, unless the threshold is less."""
 PLATEAU_SHARE, HANDLER_S_MIN = 0.25, 20e-6
-"""Two searches for capacity may end at different concurrencies, which can explain a change of
+"""Two searches for the peak may end at different concurrencies, which can explain a change of
 `PLATEAU_SHARE`. It explains none if the user's handler makes a message take `HANDLER_S_MIN`.
 """
 TAIL_NOISE, DISTURBED_NOISE, TAIL_DOUBT = 4.0, 4.0, 2.0
@@ -59,6 +64,8 @@ class Change:
     """The loss that a difference in concurrency can explain, as a fraction."""
     _stalled: float = 0.0
     """The p99 that the stalls of B's machine can explain. The interval misses those that last."""
+    _uncorrected: Estimate | None = None
+    """The measured ratio, if the runs lack a reference at this rate to correct it reliably."""
 
     def is_worse_than(self, threshold: float) -> bool:
         """Whether B is significantly worse than A, by more than the fraction `threshold`."""
@@ -70,9 +77,11 @@ class Change:
         The correction for drift understates a loss if the workload slows down less than the
         reference, so it is enough that the measured loss is beyond `threshold`.
         """
-        ratio = self.ratio
-        is_loss = self._loss(ratio.median) > 0 and (ratio.excludes_one or not ratio.has_verdict)
-        worse = max(ratio.median, self.b / self.a, key=self._loss)
+        is_loss = any(
+            self._loss(ratio.median) > 0 and (ratio.excludes_one or not ratio.has_verdict)
+            for ratio in filter(None, (self.ratio, self._uncorrected))
+        )
+        worse = max(self.ratio.median, self.b / self.a, key=self._loss)
         return is_loss and self._exceeds(worse, threshold)
 
     def _exceeds(self, ratio: float, threshold: float) -> bool:
@@ -112,18 +121,19 @@ class Side:
     run: Run
     scene: Scene
     closed: Scene | None
+    has_peak: bool
+
+    def speeds(self, metric: str) -> dict[intervals.Round, float]:
+        """The machine's speed by round: the reference's throughput, or its inverse cost."""
+        scene, exponent = (self.closed, 1) if metric == st.THROUGHPUT else (self.scene, -1)
+        windows = scene.windows(self.run, REFERENCE.name) if scene else []
+        return {key: value**exponent for key, value in metrics.by_round(windows, metric).items()}
 
     @property
-    def reference(self) -> dict[intervals.Round, float]:
-        """The throughput, by round, of the plaintext echo that tracks the machine's speed."""
-        windows = self.closed.windows(self.run, REFERENCE.name) if self.closed else []
-        return metrics.by_round(windows, st.THROUGHPUT)
-
-    @property
-    def is_capacity(self) -> bool:
-        """Whether the run searched the concurrency, and found the peak."""
-        found = self.run.manifest["scenario"].get("calibration", {}).get(self.scene.workload, {})
-        return bool(found.get("is_plateau"))
+    def path(self) -> list[object]:
+        """The settings that shape the reference at an offered rate."""
+        scenario = self.run.manifest["scenario"]
+        return [scenario.get("emulated_rtt_s"), *map((scenario.get("custom") or {}).get, SAME_PATH)]
 
     def omits(self, variant: str, other: Side) -> bool:
         """Whether the run's release, profile or ladder lacks a variant, so it is not missing."""
@@ -153,14 +163,14 @@ class Side:
         available = fmean([st.cores(one, metrics.ON_SERVER) for one in windows] or [1.0]) or 1.0
         return min(1.0, max(costs.cores, (costs.server_cores or 0) / available))
 
-    def adjusted(self, variant: str, metric: str, exponent: float) -> Estimate | None:
+    def adjusted(self, variant: str, metric: str, gauge: str, exponent: float) -> Estimate | None:
         """Estimate a metric, corrected for the machine's speed at the time.
 
         The values from each start of the processes (generation) are multiplied by the reference
-        echo's throughput in that generation, raised to `exponent`.
+        echo's speed in that generation, by the metric `gauge` and raised to `exponent`.
         """
         speeds: dict[int, list[float]] = {}
-        for round_key, rate in self.reference.items():
+        for round_key, rate in self.speeds(gauge).items():
             speeds.setdefault(round_key.generation, []).append(rate)
         factors = {number: geometric_mean(own) ** exponent for number, own in speeds.items()}
         own = st.SERVER_CPU if metric == st.CPU else metric
@@ -188,10 +198,9 @@ def pairs(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterator
     for scene in sorted(summaries[0].scenes, key=lambda one: one.load != "closed"):
         other = theirs.get((scene.workload, scene.rate))
         if other and not is_above_stated(summaries[0], scene):
-            yield [
-                Side(run, own, sweep_of(summary, own.workload).closed)
-                for run, summary, own in zip(runs, summaries, (scene, other), strict=True)
-            ]
+            sweeps = (sweep_of(summary, scene.workload) for summary in summaries)
+            sides = zip(runs, (scene, other), sweeps, strict=True)
+            yield [Side(run, own, sweep.closed, sweep.is_capacity) for run, own, sweep in sides]
 
 
 def is_above_stated(summary: Summary, scene: Scene) -> bool:
@@ -215,10 +224,11 @@ def without_reference(a: Run, b: Run) -> str | None:
     return f"{cause}, so B vs A includes the drift of the machine."
 
 
-def speed(sides: Sequence[Side]) -> Estimate | None:
-    """Estimate the machine's change in speed: the reference echo's throughput in B over A."""
-    a, b = (intervals.level(side.reference) for side in sides)
-    return intervals.quotient(b, a) if a and b else None
+def speed(sides: Sequence[Side], gauge: str) -> Estimate | None:
+    """Estimate the machine's speed in B over that in A, by one metric of the reference."""
+    a, b = (intervals.level(side.speeds(gauge)) for side in sides)
+    is_alike = gauge == st.THROUGHPUT or sides[0].path == sides[1].path
+    return intervals.quotient(b, a) if a and b and is_alike else None
 
 
 def figure(costs: Costs, metric: str) -> Estimate | None:
@@ -237,14 +247,16 @@ def of(title: str, sides: Sequence[Side], *, has_reference: bool) -> Iterator[Ch
     for before in sides[0].scene.costs:
         after = sides[1].scene.of(before.variant)
         for metric in metrics_of(sides[0].scene):
-            if after and (a := figure(before, metric)) and (b := figure(after, metric)):
-                ratio = intervals.quotient(b, a)
-                if has_reference:
-                    ratio = _without_drift(sides, before.variant, metric, ratio)
-                allowance = _allowance(sides, before, after)
-                stalled = _stalled_us(a.median, after) if metric == st.P99 else 0.0
-                figures = a.median, b.median, ratio, allowance, stalled
-                yield Change(title, before.variant, metric, *figures)
+            if not (after and (a := figure(before, metric)) and (b := figure(after, metric))):
+                continue
+            name, ratio, uncorrected = before.variant, intervals.quotient(b, a), None
+            if has_reference and speed(sides, GAUGES[metric]):
+                ratio = _without_drift(sides, name, metric, GAUGES[metric], ratio)
+            elif has_reference and metric != st.THROUGHPUT:
+                ratio, uncorrected = _by_closed_loop(sides, name, metric, ratio), ratio
+            stalled = _stalled_us(a.median, after) if metric == st.P99 else 0.0
+            margins = _allowance(sides, before, after), stalled, uncorrected
+            yield Change(title, name, metric, a.median, b.median, ratio, *margins)
 
 
 def _stalled_us(before_us: float, after: Costs) -> float:
@@ -257,21 +269,37 @@ def _allowance(sides: Sequence[Side], before: Costs, after: Costs) -> float:
     """Return the loss of throughput that the two runs' concurrencies can explain."""
     if before.in_flight == after.in_flight or None in (before.in_flight, after.in_flight):
         return 0.0
-    if not all(side.is_capacity for side in sides):
+    if not all(side.has_peak for side in sides):
         return math.inf
     is_handler_bound = before.throughput and sides[0].is_handler_bound(before.throughput.median)
     return 0.0 if is_handler_bound else PLATEAU_SHARE
 
 
-def _without_drift(sides: Sequence[Side], variant: str, metric: str, raw: Estimate) -> Estimate:
+def _without_drift(
+    sides: Sequence[Side], variant: str, metric: str, gauge: str, raw: Estimate
+) -> Estimate:
     """Correct a ratio for the machine's change in speed, which affects only CPU-bound time."""
     share = 1.0 if metric == st.CPU else fmean(side.cpu_share(variant) for side in sides)
-    if metric in metrics.SHARES:
-        drift = speed(sides)
+    if metric in metrics.SHARES and metric != gauge:
+        drift = speed(sides, gauge)
         return intervals.quotient(raw, drift.raised(-share)) if drift else raw
     exponent = -share if metric == st.THROUGHPUT else share
-    a, b = (side.adjusted(variant, metric, exponent) for side in sides)
+    a, b = (side.adjusted(variant, metric, gauge, exponent) for side in sides)
     return intervals.quotient(b, a) if a and b else raw
+
+
+def _by_closed_loop(sides: Sequence[Side], variant: str, metric: str, raw: Estimate) -> Estimate:
+    """Correct an open loop's ratio by the closed loop's reference, for want of its own.
+
+    That can hide a rise in CPU time, so the part that the variant's closed loop confirms is kept.
+    """
+    ratio = _without_drift(sides, variant, metric, st.THROUGHPUT, raw)
+    closed = [replace(side, scene=side.closed) for side in sides if side.closed]
+    held = [costs.in_flight for side in closed if (costs := side.scene.of(variant))]
+    if metric != st.CPU or len(held) < 2 or held[0] != held[1]:
+        return ratio
+    confirmed = _without_drift(closed, variant, metric, st.THROUGHPUT, ratio)
+    return max(ratio, min(raw, confirmed, key=attrgetter("low")), key=attrgetter("low"))
 
 
 def sustained(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterator[Sustained]:

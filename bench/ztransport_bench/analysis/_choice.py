@@ -7,48 +7,65 @@ their core at the stated rate. TLS and mutual TLS in the process are one answer.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from ztransport_bench.analysis import intervals
+from ztransport_bench.analysis import _reasons, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene
 from ztransport_bench.analysis.sweep import Sweep, paired
 
 
 class Choice(NamedTuple):
-    """The cheapest variants, and those that tied with them but have a plaintext inner hop."""
+    """The variants that none is cheaper than, and the causes for which the others lose."""
 
     best: tuple[str, ...] = ()
-    exposed: tuple[str, ...] = ()
+    losers: Mapping[str, _reasons.Reason] = {}
+    findings: Mapping[str, str] = {}
+    """Tie or inconclusive, for each variant that CPU time does not tell from the first `best`."""
+    has_verdict: bool = False
+
+    @property
+    def exposed(self) -> list[str]:
+        """The variants that lose only by their plaintext inner hop."""
+        return [name for name, reason in self.losers.items() if reason.cause == _reasons.EXPOSED]
 
 
 def choose(sweep: Sweep, able: Sequence[str]) -> Choice:
     """Choose among the `able` variants."""
+    if sweep.has_targets or not able:  # the CPU time of a target is unknown
+        return Choice(tuple(able))
     names = [name for name in able if name != st.MTLS or st.TLS not in able]
-    if not (scenes := decisive(sweep)):
+    scenes = [scene for scene in (sweep.stated, sweep.closed) if scene and _has_verdict(scene)]
+    if not scenes:
         return Choice(tuple(names))
-    rows = filter(None, map(scenes[0].of, names))
-    is_full = all(costs.server_is_saturated for costs in rows)
-    tied = _cheapest(scenes[-1 if is_full else 0], names)
-    kept = [name for name in tied if not sweep.has_plaintext_inside(name)] or tied
-    exposed = tuple(name for name in tied if name not in kept)
-    return Choice(tuple(_cheapest(scenes[-1], kept)), exposed)
+    decisive = scenes[-1] if all(map(scenes[0]._obstacle, names)) else scenes[0]
+    cheapest = _cheapest(decisive, names)
+    encrypted = [name for name in cheapest if not sweep.has_plaintext_inside(name)] or cheapest
+    best = _cheapest(scenes[-1], encrypted)
+    losers = {}
+    for name in able:
+        if name in cheapest and name not in encrypted:
+            losers[name] = _reasons.Reason(_reasons.EXPOSED)
+        elif name not in best and not (name == st.MTLS and st.TLS in best):
+            losers[name] = _reasons.Reason(_reasons.MORE_CPU)
+    findings = {name: _finding(decisive, name, best[0]) for name in cheapest}
+    return Choice(tuple(best), losers, findings, has_verdict=True)
 
 
-def decisive(sweep: Sweep) -> list[Scene]:
-    """List the results that have enough blocks for a verdict, the stated rate's first."""
-    scenes = filter(None, (sweep.stated, sweep.closed))
-    return [scene for scene in scenes if any(own.ratio.has_verdict for own in scene.comparisons)]
+def _has_verdict(scene: Scene) -> bool:
+    return any(comparison.ratio.has_verdict for comparison in scene.comparisons)
 
 
 def _cheapest(scene: Scene, names: list[str]) -> list[str]:
-    return [own for own in names if not any(saving(scene, other, own) for other in names)] or names
+    def is_dearer(name: str) -> bool:
+        return any(_finding(scene, name, rival) == _reasons.DEARER for rival in names)
+
+    return [name for name in names if not is_dearer(name)] or names
 
 
-def saving(scene: Scene, own: str, other: str) -> float:
-    """The share of `other`'s server CPU time that `own` saves; 0 unless that is significant."""
-    found = paired(scene, own, other, st.SERVER_CPU) if own != other else None
-    if found is None or found.finding != intervals.DIFFERENCE:
-        return 0.0
-    return max(0.0, 1 - found.ratio.median)
+def _finding(scene: Scene, name: str, rival: str) -> str:
+    if name == rival:
+        return intervals.TIE
+    comparison = paired(scene, name, rival, st.SERVER_CPU)
+    return comparison._cost if comparison else intervals.INCONCLUSIVE

@@ -1,8 +1,12 @@
-"""The reasons for which a variant is ruled out, or for which a run cannot tell."""
+"""The terms of a judgement: states, findings, and the reasons against a variant."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+
+CARRIED, SATURATED, NOT_MEASURED = "carried", "saturated", "not measured"  # or `OVERLOADED`
+CHEAPER, DEARER = "cheaper", "dearer"  # or a tie, or inconclusive
+MEETS, UNSURE, MISSES = "within", "inconclusive", "over"  # a rate and a budget
 
 # The causes, with the figures that each one has.
 FAILED, OVERLOADED = "messages failed", "overloaded"
@@ -15,7 +19,8 @@ FEW_SAMPLES, FEW_BLOCKS = "too few samples for p99", "too few blocks for p99"
 MOSTLY_KEPT_UP, DISTURBED = "most windows kept up", "other programs disturbed it"
 NO_RATE, LESS_CAPACITY = "no rate passed", "less capacity"
 MORE_CPU, EXPOSED = "more CPU time", "plaintext inner hop"
-UNCHECKED = "no sustained load"
+UNCHECKED, NOT_OFFERED = "no sustained load", "rate not offered"
+CAPACITY = "above its capacity"  # that rate
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,8 +38,8 @@ class Verdict:
     faults: list[Fault]
     obstacle: str | None
     """Why the machine's drift cannot be divided out; None if it can."""
-    drift: float | None
-    """The reference's throughput in B over that in A."""
+    drift: dict[str, float]
+    """The machine's speed in B over that in A, by the reference of each kind of load."""
 
 
 def judge(
@@ -83,8 +83,11 @@ def judge(
     worse = (one for one in judged if one.is_worse_than(share))
     regressions = [one for one in worse if one.is_confirmed(share, len(judged))]
     doubts = [one for one in judged if one._may_be_worse_than(share) and one not in regressions]
-    speeds = [one.median for one in map(_changes.speed, pairs) if one]
-    drift = geometric_mean(speeds) if speeds else None
+    drift = {}
+    for load, gauge in (("closed", st.THROUGHPUT), ("open", st.SERVER_CPU)):
+        speeds = (_changes.speed(pair, gauge) for pair in pairs if pair[0].scene.load == load)
+        if known := [speed.median for speed in speeds if speed]:
+            drift[load] = geometric_mean(known)
     return Verdict(share, changes, regressions, doubts, faults, obstacle, drift)
 
 
@@ -128,7 +131,7 @@ def _faults_at_other_rates(a: Summary, b: Summary, threshold: float) -> Iterator
         higher = [one for one in rates if (one.rate or 0) > (scene.rate or 0)]
         for before in filter(coverage.answers, (higher or rates[-1:])[0].costs):
             after = scene.of(before.variant)
-            if after is None or (after.is_overloaded and not higher):
+            if after is None or (after._is_mostly_late and not higher):
                 continue
             if loss := _lost_messages(before, after, threshold):
                 yield before.variant, loss
@@ -144,7 +147,7 @@ def _fault(before: Costs, after: Costs | None, gated: set[str], threshold: float
         return Reason(FEW_BLOCKS, (after.blocks,))
     # Fail if more messages are rejected: a handler that rejects everything would otherwise look
     # like a speed-up.
-    was, now = (one.rejected / max(1, one.offered) for one in (before, after))
+    was, now = before._rejected_share, after._rejected_share
     if now > was + max(threshold, intervals.TIE_SHARE):
         return Reason(_reasons.REJECTS, (now, was))
     if loss := _lost_messages(before, after, threshold):
@@ -158,7 +161,7 @@ def _fault(before: Costs, after: Costs | None, gated: set[str], threshold: float
 def _lost_messages(before: Costs, after: Costs, threshold: float) -> Reason | None:
     """Return the failed or unfinished messages that A did not have, or had far fewer of."""
     # The number that an overloaded variant gives up follows the machine's speed.
-    for name in LOSSES[:1] if before.is_overloaded else LOSSES:
+    for name in LOSSES[:1] if before._is_mostly_late else LOSSES:
         was, now = (getattr(one, name) / max(1, one.offered) for one in (before, after))
         if now > was + min(was, max(threshold, intervals.TIE_SHARE)):
             return Reason(name, (getattr(after, name), now, getattr(before, name)))

@@ -9,10 +9,24 @@ busy machine one block suffices, and the result is labelled rough.
 from __future__ import annotations
 
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.analysis.sweep import main_sweep
 
 __all__ = ["ROUGH", "answers", "counted", "doubts", "fault"]
 
-ROUGH = "rough: the machine was busy"
+ROUGH = "rough: with disturbed windows"
+_QUIET, _BUSY, _DISTURBED_SHARE_MAX = "quiet machine", "busy machine", 0.1
+
+
+def _machine(summary: Summary) -> str:
+    """Judge the machine. It was busy if other work disturbed many windows, or the main result."""
+    if summary.disturbed - summary.throttled > _DISTURBED_SHARE_MAX * summary.windows:
+        return _BUSY
+    if summary.throttled:
+        return "throttled"
+    main = main_sweep(summary)
+    # A ladder repeats no window, so a single disturbed one makes a rate rough.
+    scenes = () if summary.manifest["scenario"].get("ladder") else (main.stated, main.closed)
+    return _BUSY if any(scene.rough for scene in scenes if scene) else _QUIET
 
 
 def answers(costs: Costs) -> bool:

@@ -1,8 +1,8 @@
 """Decides which variant to use. Every report only formats this value.
 
 A run asks one of two questions: which variant carries one rate most cheaply, or how much load each
-variant carries. `_points` judges the former and `_capacity` the latter, and `_choice` decides among
-the variants that remain.
+variant carries. `_trials` judges what was measured. From that, `_points` answers the former and
+`_capacity` the latter, and `_choice` decides among the variants that remain.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NoReturn, TypeVar
 
-from ztransport_bench.analysis import _capacity, _choice, _points, _reasons
-from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis._capacity import Capacity, Search
-from ztransport_bench.analysis._choice import Choice
-from ztransport_bench.analysis._points import MEETS, MISSES, UNSURE, Point
-from ztransport_bench.analysis._reasons import Reason
+from ztransport_bench.analysis import _capacity, _choice, _points, _reasons, _trials
+from ztransport_bench.analysis._capacity import Capacity
+from ztransport_bench.analysis._choice import Choice as Choice
+from ztransport_bench.analysis._points import Point as Point
+from ztransport_bench.analysis._reasons import MEETS, MISSES, UNSURE, Reason
+from ztransport_bench.analysis._trials import Trials as Trials
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.analysis.sweep import CLUSTER_LARGE, Sweep, main_sweep, sweep_of
 from ztransport_bench.plan.variants import TWINS
@@ -46,22 +46,26 @@ class Evidence:
 
     sweep: Sweep
     """The results, with the budget that was applied, and the rate at which costs are compared."""
-    search: Search
+    trials: Mapping[str, Trials]
+    choice: Choice
+    able: Sequence[str]
+    """The variants among which CPU time decided."""
     rate: float | None = None
     """The rate in question, or 0 without one; None if the question is how much load fits."""
     is_offered: bool = True
-    """Whether the run has latencies at that rate. If not, throughput alone decided."""
-    points: tuple[Point, ...] = ()
-    able: tuple[str, ...] = ()
-    """The variants among which CPU time decided."""
-    exposed: tuple[str, ...] = ()
+    """Whether that rate lies within those that were offered."""
+    points: Mapping[str, Point] = field(default_factory=dict)
+    statuses: Mapping[str, str] = field(default_factory=dict)
+    """Whether each point is within the budget, over it or inconclusive."""
+    findings: Mapping[str, str] = field(default_factory=dict)
+    """The finding for each share of capacity that a staircase gave."""
     large: Choice = field(default_factory=Choice)
     """The choice for requests of 64 KiB, if the run has one."""
     shortfall: tuple[str, float] | None = None
     """If no variant carries the rate: the one that reached the most, and that throughput."""
-    checked: tuple[str, ...] = ()
+    checked: Sequence[str] = ()
     """The variants whose sustained load the answer needs."""
-    to_check: tuple[tuple[str, float], ...] = ()
+    to_check: Sequence[tuple[str, float]] = ()
     """The variants and rates that still lack that load, in the order to measure them."""
 
 
@@ -71,9 +75,9 @@ class Decision:
 
     `recommended` has the variant to use, several if they tie, and none if none is shown to fit.
     `ruled_out` and `inconclusive` have the reason for each other encrypted variant, except for
-    mutual TLS if it fits too and TLS is recommended. `capacity` is empty unless the run asks how
-    much load fits. `sustained_rate` is the rate to plan with: the recommended variant met the
-    budget at that rate under sustained load.
+    mutual TLS if it fits too and TLS is recommended. A variant that fits is ruled out too if
+    another is cheaper. `capacity` is empty unless the run asks how much load fits. `sustained_rate`
+    is the rate to plan with: the recommended variant met the budget there under sustained load.
     """
 
     recommended: tuple[str, ...]
@@ -104,10 +108,14 @@ def decide(
     """Decide for a rate, p99 budget and workload; by default for those of the run."""
     sweep = sweep or main_sweep(summary)
     sweep = replace(sweep, budget_s=budget_s or sweep.budget_s)
-    search = Search.of(summary, sweep)
-    if not rate and _capacity.is_asked(summary, sweep):
-        return _by_capacity(search)
-    return _at_rate(summary, search, rate or _stated_rate(sweep))
+    if not rate and sweep._asks_capacity:
+        return _by_capacity(sweep, _trials_of(summary, sweep))
+    return _at_rate(summary, sweep, rate or _stated_rate(sweep))
+
+
+def _trials_of(summary: Summary, sweep: Sweep) -> dict[str, Trials]:
+    names = dict.fromkeys([*sweep.variants, *(step.variant for step in sweep._steps)])
+    return {name: _trials.of(summary, sweep, name) for name in names if name not in TWINS}
 
 
 def _stated_rate(sweep: Sweep) -> float:
@@ -120,143 +128,114 @@ def _stating(sweep: Sweep, rate: float) -> Sweep:
     return replace(sweep, stated=nearest)
 
 
-def _chosen(sweep: Sweep, able: Sequence[str]) -> tuple[Choice, dict[str, Reason]]:
-    """Choose among the `able` variants, and say why the others lose."""
-    if sweep.has_targets or not able:  # the CPU time of a target is unknown
-        return Choice(tuple(able)), {}
-    choice = _choice.choose(sweep, able)
-    kept = (*choice.best, *[st.MTLS] * (st.TLS in choice.best))
-    causes = dict.fromkeys(choice.exposed, _reasons.EXPOSED)
-    losers = (name for name in able if name not in kept)
-    return choice, {name: Reason(causes.get(name, _reasons.MORE_CPU)) for name in losers}
-
-
-def _by_capacity(search: Search) -> Decision:
+def _by_capacity(sweep: Sweep, trials: Mapping[str, Trials]) -> Decision:
     """Recommend the cheapest of the variants that carry the most."""
-    sweep, ruled_out = search.sweep, search.ruled_out()
-    names = sweep.candidates(search.variants)
-    capacity = {name: search.capacity(name) for name in search.variants}
+    baseline = trials.get(sweep._baseline)
+    tested = [name for name in trials if trials[name].steps]
+    tested = tested or [name for name in trials if trials[name].short]
+    capacity = {name: _capacity.of(sweep, trials[name], baseline) for name in tested}
+    names = sweep.candidates(tested)
+    ruled_out = _capacity.ruled_out(sweep, {name: trials[name] for name in names})
+    able = [name for name in names if name not in ruled_out]
     most = max((capacity[name].rate or 0 for name in names), default=0)
     sweep = _stating(sweep, min(most, _stated_rate(sweep)))
-    able = [name for name in names if name not in ruled_out]
-    choice, losers = _chosen(sweep, able)
-    checked = tuple(names)
-    if not sweep.has_targets:  # even if no short window passed, sustained load may find a rate
-        checked = (choice.best or _chosen(sweep, names)[0].best)[:1]
-    refuted = {name: reason for name in checked if (reason := search.refutation(name))}
-    best = tuple(name for name in choice.best if name not in refuted)
-    best, unsure = best or tuple(filter(search.sustained_rate, checked)), dict[str, Reason]()
-    if refuted and not sweep.has_targets:  # all variants run the same handler, with its pauses
-        best, unsure = (), dict.fromkeys(best, Reason(_reasons.UNCHECKED))
-    best = tuple(name for name in best if sweep.has_targets or sweep.is_encrypted(name))
-    reasons = ruled_out | losers | refuted
+    choice = _choice.choose(sweep, able)
+    # Even if no short window passed, sustained load may find a rate.
+    checked = names if sweep.has_targets else _choice.choose(sweep, able or names).best[:1]
     # Every target gets its first check before any gets a second.
-    due = sorted(checked, key=lambda name: len(sweep._sustained(name)))
-    to_check = tuple((name, rate) for name in due if (rate := search.next_check(name)))
+    due = sorted(checked, key=lambda name: len(trials[name].sustained))
+    to_check = [(name, rate) for name in due if (rate := _capacity.next_check(trials[name]))]
+    findings = {}
+    if baseline and sweep._is_searched:
+        rivals = (name for name in tested if capacity[name].share and name != sweep._baseline)
+        findings = {name: _capacity.finding(trials[name], baseline) for name in rivals}
+    evidence = Evidence(
+        sweep, trials, choice, able, findings=findings, checked=checked, to_check=to_check
+    )
+    return _after_sustained_load(evidence, {**ruled_out, **choice.losers}, capacity)
+
+
+def _after_sustained_load(
+    evidence: Evidence, ruled_out: dict[str, Reason], capacity: Mapping[str, Capacity]
+) -> Decision:
+    """Keep the choice of the short windows, unless sustained load has refuted them."""
+    sweep, trials = evidence.sweep, evidence.trials
+    candidates = sweep.candidates(list(trials))
+    refuted = {name: reason for name in candidates if (reason := trials[name].refutation)}
+    ruled_out, unsure = ruled_out | refuted, {}
+    best = [name for name in evidence.choice.best if name not in refuted]
+    proven = [name for name in evidence.checked if trials[name].sustained_rate]
+    if refuted and not proven and not sweep.has_targets:  # all variants share the handler's pauses
+        untested = [name for name in evidence.able if name not in ruled_out]
+        best, unsure = [], dict.fromkeys(untested, Reason(_reasons.UNCHECKED))
+    best = [name for name in best or proven if sweep.has_targets or sweep.is_encrypted(name)]
+    for name in best:
+        ruled_out.pop(name, None)
+    rate = trials[best[0]].sustained_rate if best else None
     return Decision(
-        recommended=best,
-        ruled_out=_Frozen({name: reasons[name] for name in reasons if name not in best}),
-        inconclusive=_Frozen(unsure),
-        capacity=_Frozen(capacity),
-        sustained_rate=search.sustained_rate(best[0]) if best else None,
-        _evidence=Evidence(
-            sweep,
-            search,
-            able=tuple(able),
-            exposed=choice.exposed,
-            checked=checked,
-            to_check=to_check,
-        ),
+        tuple(best), _Frozen(ruled_out), _Frozen(unsure), _Frozen(capacity), rate, evidence
     )
 
 
-def _at_rate(summary: Summary, search: Search, rate: float) -> Decision:
+def _at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
     """Recommend the cheapest of the variants that carry a rate."""
-    sweep = search.sweep
-    measured = points = _points.at_rate(summary, sweep, rate)
-    # In an interrupted round, a variant must not win because it was the first to be measured.
-    is_partial = len(points) < len({*sweep.variants} - {*TWINS})
-    if not (is_offered := bool(points) and (summary.manifest["complete"] or not is_partial)):
-        points = list(_points.by_throughput(summary, sweep, rate))
-    sweep = replace(_stating(sweep, rate), budget_s=sweep.budget_s if is_offered else None)
-    offered = {one.variant: one for one in points if one.is_encrypted or sweep.has_targets}
-    statuses = judged(list(offered.values()), sweep.budget_s)
-    able = [name for name, status in statuses.items() if status == MEETS]
-    choice, losers = _chosen(sweep, able)
-    ruled_out, unsure = (
-        {name: _reason(offered[name], sweep) for name in offered if statuses[name] == status}
-        for status in (MISSES, UNSURE)
+    sweep = replace(_stating(sweep, rate), budget_s=sweep.budget_s if rate else None)
+    scenes = sweep.rates
+    if not summary.manifest["complete"]:  # none must win by being first in an interrupted round
+        scenes = [scene for scene in scenes if all(map(scene.of, {*sweep.variants} - {*TWINS}))]
+    rates = [scene.rate or 0 for scene in scenes]
+    trials = _trials_of(summary, replace(sweep, rates=scenes))
+    points = _points.at_rate(summary, sweep, trials, rate)
+    statuses = {name: point.judged(sweep.budget_s) for name, point in points.items()}
+    candidates = [point for point in points.values() if point.is_encrypted or sweep.has_targets]
+    reasons: dict[str, dict[str, Reason]] = {MEETS: {}, MISSES: {}, UNSURE: {}}
+    for point in candidates:
+        reasons[statuses[point.variant]][point.variant] = _points.reason(point, sweep.budget_s)
+    able = list(reasons[MEETS])
+    choice = _choice.choose(sweep, able)
+    is_offered = bool(rates) and rates[0] <= rate <= rates[-1]
+    evidence = replace(
+        Evidence(sweep, trials, choice, able, rate, is_offered, points, statuses),
+        large=_at_large_size(summary, sweep, able),
+        shortfall=_shortfall(sweep, candidates, rate),
+        to_check=[(name, rate) for name in _to_check(sweep, points) if is_offered],
     )
-    is_sustained = any(offered[name].unbroken for name in choice.best)
-    return Decision(
-        recommended=choice.best,
-        ruled_out=_Frozen(ruled_out | losers),
-        inconclusive=_Frozen(unsure),
-        capacity=_Frozen(),
-        sustained_rate=rate if is_sustained else None,
-        _evidence=Evidence(
-            sweep,
-            search,
-            rate,
-            is_offered,
-            tuple(points),
-            tuple(able),
-            choice.exposed,
-            large=_at_large_size(summary, sweep, able),
-            shortfall=_shortfall(sweep, list(offered.values()), rate),
-            to_check=_to_check(search.sweep, measured, rate),
-        ),
-    )
+    proven = (trials[name].sustained_rate for name in choice.best if points[name].unbroken)
+    ruled_out, unsure = _Frozen({**reasons[MISSES], **choice.losers}), _Frozen(reasons[UNSURE])
+    return Decision(choice.best, ruled_out, unsure, _Frozen(), next(proven, None), evidence)
 
 
-def judged(points: Sequence[Point], budget_s: float | None) -> dict[str, str]:
-    """Classify each point against the budget.
-
-    All variants run the same handler. Once sustained load has failed for one, another must not win
-    by its short windows, which would hide the same pause.
-    """
-    statuses = {point.variant: point.judged(budget_s) for point in points}
-    if any(point.unbroken and statuses[point.variant] != MEETS for point in points):
-        unchecked = (one.variant for one in points if not one.unbroken)
-        statuses |= {name: UNSURE for name in unchecked if statuses[name] == MEETS}
-    return statuses
-
-
-def _reason(point: Point, sweep: Sweep) -> Reason:
-    status = point.judged(sweep.budget_s)
-    return Reason(_reasons.UNCHECKED) if status == MEETS else _points.reason(point, status)
-
-
-def _to_check(sweep: Sweep, points: Sequence[Point], rate: float) -> tuple[tuple[str, float], ...]:
+def _to_check(sweep: Sweep, points: Mapping[str, Point]) -> Sequence[str]:
     """List each target, or else the most promising variant, unless it has had sustained load."""
-    own = {point.variant: point for point in points}
-    candidates = sweep.candidates(list(own))
-    names = [name for name in candidates if own[name].fault != _reasons.FAILED]
+    candidates = sweep.candidates(list(points))
+    working = [name for name in candidates if points[name].fault != _reasons.FAILED]
     if sweep.has_targets:
-        return tuple((name, rate) for name in names if not own[name].unbroken)
-    if any(own[name].unbroken for name in candidates):
+        return [name for name in working if not points[name].unbroken]
+    if any(points[name].unbroken for name in candidates):
         return ()
-    carrying = [name for name in names if not own[name].fault]
-    hopeful = [name for name in names if own[name].judged(sweep.budget_s) != MISSES]
-    best = _choice.choose(sweep, hopeful or carrying or names).best
-    return tuple((name, rate) for name in best[:1])
+    carrying = [name for name in working if not points[name].fault]
+    hopeful = [name for name in working if points[name].judged(sweep.budget_s) != MISSES]
+    return _choice.choose(sweep, hopeful or carrying or working).best[:1]
 
 
 def _at_large_size(summary: Summary, main: Sweep, able: Sequence[str]) -> Choice:
     large = replace(sweep_of(summary, CLUSTER_LARGE), budget_s=None)
-    if main.workload == CLUSTER_LARGE or not _choice.decisive(large):
+    if main.workload == CLUSTER_LARGE or large.stated is None:
         return Choice()
-    points = _points.interleaved(summary, large, _stated_rate(large))
-    return _chosen(large, [one.variant for one in points if one.variant in able and not one.fault])[
-        0
-    ]
+    points = _points.at_rate(summary, large, _trials_of(summary, large), _stated_rate(large))
+    carrying = [name for name in able if name in points and not points[name].fault]
+    choice = _choice.choose(large, carrying)
+    return choice if choice.has_verdict else Choice()
 
 
 def _shortfall(sweep: Sweep, points: Sequence[Point], rate: float) -> tuple[str, float] | None:
+    # A staircase shows that less than the peak throughput fits the budget.
+    if sweep._steps or not all(point.fault for point in points):
+        return None
     # An overloaded open loop may achieve more than a closed loop with few messages in flight.
     scenes = filter(None, (sweep.closed, *sweep.rates))
-    rows = [own for scene in scenes for one in points if (own := scene.of(one.variant))]
-    reached = ((one.throughput.median, one.variant) for one in rows if one.throughput)
+    rows = [costs for scene in scenes for point in points if (costs := scene.of(point.variant))]
+    reached = ((costs.throughput.median, costs.variant) for costs in rows if costs.throughput)
     most, best = max(reached, default=(math.inf, ""))
-    is_known = any(_points.is_exhausted(sweep, one) for one in rows if one.variant == best)
-    return (best, most) if is_known and most < rate and all(one.fault for one in points) else None
+    is_known = any(_points.is_exhausted(sweep, costs) for costs in rows if costs.variant == best)
+    return (best, most) if is_known and most < rate else None

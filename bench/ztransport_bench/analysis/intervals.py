@@ -18,7 +18,7 @@ from typing import NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from ztransport_bench.analysis import histograms
+from ztransport_bench.analysis import _reasons, histograms
 from ztransport_bench.analysis.histograms import Histogram
 
 __all__ = [
@@ -119,11 +119,11 @@ def level(values: Values) -> Estimate | None:
     """Estimate the geometric mean of positive values, with its interval; None if empty."""
     if not values:
         return None
-    logs = {round_key: math.log(value) for round_key, value in sorted(values.items())}
+    logs = {key: math.log(value) for key, value in sorted(values.items())}
     mean, residuals = math.fsum(logs.values()) / len(logs), defaultdict[int, float](float)
-    for round_key, log in logs.items():
-        residuals[round_key.generation] += log - mean
-    blocks, count = len({round_key.block for round_key in logs}), len(residuals)
+    for key, log in logs.items():
+        residuals[key.generation] += log - mean
+    blocks, count = len({key.block for key in logs}), len(residuals)
     if count == 1:
         return Estimate(math.exp(mean), min(values.values()), max(values.values()), blocks, count)
     error = math.hypot(*residuals.values()) / len(logs) * math.sqrt(count / (count - 1))
@@ -132,9 +132,7 @@ def level(values: Values) -> Estimate | None:
 
 def ratio(over: Values, base: Values) -> Estimate | None:
     """Estimate the geometric mean of the paired ratios over/base; None if they share no key."""
-    return level(
-        {round_key: over[round_key] / base[round_key] for round_key in over.keys() & base.keys()}
-    )
+    return level({key: over[key] / base[key] for key in over.keys() & base.keys()})
 
 
 def _pooled(values: Values, counts: Values, *base: Values) -> Estimate | None:
@@ -256,6 +254,13 @@ def finding(estimate: Estimate, control: Estimate | None = None) -> str:
         return DIFFERENCE
     is_near = estimate.low >= 1 - TIE_SHARE and estimate.high <= 1 + TIE_SHARE
     return TIE if is_near else INCONCLUSIVE
+
+
+def _cost(finding: str, cost_ratio: float) -> str:
+    """Give a difference its direction: cheaper or dearer."""
+    if finding != DIFFERENCE:
+        return finding
+    return _reasons.DEARER if cost_ratio > 1 else _reasons.CHEAPER
 
 
 def verdict(estimate: Estimate, control: Estimate | None = None) -> str:

@@ -166,18 +166,19 @@ def _planned(window: Record) -> int:
 
 def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
     """Return the `Costs` fields for CPU use, saturation, bottleneck and overload."""
+    is_open = used[0]["load"] == "open"
+    late = sum(is_open and is_overloaded([window], manifest) for window in used)
+    overload = {"is_overloaded": 2 * late >= len(used)}
     if manifest["scenario"].get("targets"):
-        return _target_utilisation(used, manifest)
+        return overload | _target_utilisation(used, manifest)
     total = fmean(map(cores, used))
     server = median(one.get("server_busy_share") or cores(one, ON_SERVER) for one in used)
     client = median(one.get("client_busy_share") or cores(one, ON_CLIENT) for one in used)
-    if len(set(manifest["scenario"].get("placement", {}).values())) == 1 and not manifest.get(
-        "hosts"
-    ):
+    placed = set(manifest["scenario"].get("placement", {}).values())
+    if len(placed) == 1 and not manifest.get("hosts"):
         server = total
-    is_open = used[0]["load"] == "open"
     limit = None if is_open else _bottleneck(used, server, client, manifest)
-    return {
+    return overload | {
         "cores": total,
         "server_cores": fmean(cores(one, ON_SERVER) for one in used),
         "server_is_saturated": server >= validity.SATURATED_SHARE,
@@ -185,30 +186,22 @@ def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
         # if it is the bottleneck.
         "generator_is_saturated": client >= validity.SATURATED_SHARE
         and (is_open or GENERATOR in str(limit)),
-        "is_overloaded": is_open and _is_mostly_overloaded(used, manifest),
         "limited_by": limit,
     }
 
 
 def _target_utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
-    """Return the saturation, bottleneck and overload fields for an endpoint given by --target.
+    """Return the saturation and bottleneck fields for an endpoint given by --target.
 
     Only the load generator's CPU use is known, because the run did not start the server.
     """
     client = median(one.get("client_busy_share") or 0.0 for one in used)
     is_full = client >= validity.SATURATED_SHARE and used[0].get("in_flight") != 1
     if used[0]["load"] == "open":
-        return {
-            "generator_is_saturated": is_full,
-            "is_overloaded": _is_mostly_overloaded(used, manifest),
-        }
+        return {"generator_is_saturated": is_full}
     found = manifest["scenario"].get("calibration", {}).get(used[0]["workload"], {})
     limit = GENERATOR if is_full else SERVER if found.get("is_plateau") else IN_FLIGHT
     return {"generator_is_saturated": is_full, "limited_by": limit}
-
-
-def _is_mostly_overloaded(used: Sequence[Record], manifest: Record) -> bool:
-    return 2 * sum(is_overloaded([one], manifest) for one in used) >= len(used)
 
 
 def _bottleneck(used: Sequence[Record], server: float, client: float, manifest: Record) -> str:
@@ -229,9 +222,8 @@ def _bottleneck(used: Sequence[Record], server: float, client: float, manifest: 
         has_handler = (scenario.get("custom") or {}).get("handler")
         return SERVER if found.get("is_plateau") and has_handler else IN_FLIGHT
     side = ON_SERVER if server > client else ON_CLIENT
-    return "+".join(
-        _busy_components(used, ROLES if server == client else side)
-    )  # with equal utilisation, client and server share one core
+    # With equal utilisation, client and server share one core.
+    return "+".join(_busy_components(used, ROLES if server == client else side))
 
 
 def _busy_components(used: Sequence[Record], roles: Sequence[str]) -> list[str]:

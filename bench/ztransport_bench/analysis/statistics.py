@@ -18,7 +18,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from ztransport_bench.analysis import _staircase, _tails, histograms, intervals, metrics, validity
+from ztransport_bench.analysis import (
+    _staircase,
+    _states,
+    _tails,
+    histograms,
+    intervals,
+    metrics,
+    validity,
+)
+from ztransport_bench.analysis._reasons import CARRIED, NOT_MEASURED
 from ztransport_bench.analysis._tails import Tail
 from ztransport_bench.analysis.histograms import Histogram
 from ztransport_bench.analysis.intervals import Estimate, Percentile
@@ -105,6 +114,12 @@ class Comparison:
         """Whether the ratio is a statistically significant difference."""
         return self.verdict == intervals.RESOLVED
 
+    @property
+    def _cost(self) -> str:
+        """The finding for `over`: cheaper, tie, inconclusive or dearer."""
+        exponent = -1 if self.metric == THROUGHPUT else 1
+        return intervals._cost(self.finding, self.ratio.median**exponent)
+
 
 @dataclass(frozen=True, slots=True)
 class Costs:
@@ -162,6 +177,16 @@ class Costs:
     added_p90_us: Estimate | None = None
     overall: Tail | None = None
     unbroken: Tail | None = None
+    state: str = NOT_MEASURED
+    """Carried, saturated, overloaded or not measured. Sustained load decides the overload."""
+    _is_behind: bool = False
+    """Whether the short windows alone show an overload."""
+    _is_mostly_late: bool = False
+    """Whether most windows ended behind schedule, for whatever cause."""
+
+    @property
+    def _rejected_share(self) -> float:
+        return self.rejected / max(1, self.offered)
 
     @property
     def is_thin(self) -> bool:
@@ -216,6 +241,14 @@ class Scene:
         """The results of the named variant, or None if it was not measured."""
         return next((one for one in self.costs if one.variant == variant), None)
 
+    def _obstacle(self, *variants: str) -> str | None:
+        """Return the state that keeps these variants' costs from being compared, if any.
+
+        A full core caps the CPU time, and its queues make the latency depend on a window's length.
+        """
+        states = (costs.state if costs else NOT_MEASURED for costs in map(self.of, variants))
+        return next((state for state in states if state != CARRIED), None)
+
     def between(self, over: str, base: str, metric: str) -> Comparison | None:
         """Return the ratio over/base of one metric; None unless both variants were measured."""
         wanted = (over, base, metric)
@@ -252,8 +285,11 @@ class Summary:
             [*self.scenes, *self._checks],
             key=lambda one: _scene_order(self.manifest, one.workload, one.load, one.rate),
         )
-        found = asdict(replace(self, scenes=scenes, _steps=[], _checks=[]))
-        return {name: value for name, value in found.items() if not name.startswith("_")}
+        return asdict(replace(self, scenes=scenes), dict_factory=_public)
+
+
+def _public(fields: list[tuple[str, Any]]) -> dict[str, Any]:
+    return {name: value for name, value in fields if not name.startswith("_")}
 
 
 def summarise(run: Run) -> Summary:
@@ -266,11 +302,34 @@ def summarise(run: Run) -> Summary:
     invalid = sum(not validity.counts(one, rough=False) for one in windows)
     disturbed = sum(_is_disturbed(one, run.manifest) for one in windows)
     throttled = sum(map(validity.is_throttled, windows))
-    steps = [_staircase.step(one, run.manifest) for one in run.windows if _staircase.is_step(one)]
     long = filter(_tails.is_unbroken, run.windows)
     checks = [_check(run, one) for one in long if scene_key(one) not in groups]
     counts = len(windows), invalid, run.cut, disturbed, throttled
-    return Summary(run.manifest, scenes, *counts, steps, checks)
+    scenes, checks = (_with_states(part, run.manifest) for part in (scenes, checks))
+    return Summary(run.manifest, scenes, *counts, _staircase.steps_of(run), checks)
+
+
+def _with_states(scenes: list[Scene], manifest: Record) -> list[Scene]:
+    closed = ((scene.workload, row) for scene in scenes if not scene.rate for row in scene.costs)
+    peaks = {(workload, row.variant): row.throughput for workload, row in closed}
+
+    def judged(scene: Scene, costs: Costs) -> Costs:
+        if not (scene.rate and costs.overall):  # a closed loop offers only what the server carries
+            return replace(costs, state=CARRIED if costs.completed else NOT_MEASURED)
+        peak = peaks.get((scene.workload, costs.variant))
+        load = scene.rate / peak.median if peak else 0.0
+        cpu_us = costs.server_cpu_us.median if costs.server_cpu_us else 0.0
+        lacks_cpu = _states.lacks_cpu(scene.rate * cpu_us / 1e6, scene.workload, manifest)
+        is_behind = _states.falls_behind(
+            costs.overall, load, is_mostly_late=costs._is_mostly_late, lacks_cpu=lacks_cpu
+        )
+        is_behind |= _states.exceeds_peak(load, scene.workload, manifest["scenario"])
+        is_overloaded = costs.unbroken.is_overloaded if costs.unbroken else is_behind
+        is_measured, is_full = costs.completed > 0, lacks_cpu or costs.server_is_saturated
+        state = _states.state(is_overloaded=is_overloaded, is_measured=is_measured, is_full=is_full)
+        return replace(costs, state=state, is_overloaded=is_overloaded, _is_behind=is_behind)
+
+    return [replace(scene, costs=[judged(scene, row) for row in scene.costs]) for scene in scenes]
 
 
 def measured(run: Run) -> list[Record]:
@@ -482,6 +541,7 @@ class _Row:
         is_closed = windows[0]["load"] == "closed"  # a closed loop has no send delay
         latencies = {f"{name}_us": one.estimate() for name, one in self._latencies.items()}
         more: dict[str, Any] = {**latencies, **metrics.outcomes([*windows, *unbroken])}
+        more |= metrics.utilisation(used, self._manifest) if used else {}
         return Costs(
             variant=windows[0]["variant"],
             rough=self._rough,
@@ -502,8 +562,8 @@ class _Row:
             send_delay_us=_percentiles(None if is_closed else _merged(used, "send_delay")),
             overall=_tails.of(windows, self._manifest),
             unbroken=_tails.of(unbroken, self._manifest),
+            _is_mostly_late=more.get("is_overloaded", False),
             **more,
-            **(metrics.utilisation(used, self._manifest) if used else {}),
         )
 
 

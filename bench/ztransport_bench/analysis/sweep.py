@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 
-from ztransport_bench.analysis import _placement, intervals, validity
+from ztransport_bench.analysis import _placement, _staircase, intervals
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis._tails import Tail
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.plan.variants import EDGE, PLAIN, TWINS, VARIANTS
 
@@ -37,7 +37,7 @@ class Sweep:
     rates: list[Scene]
     stated: Scene | None
     is_capacity: bool = False
-    """Whether raising the concurrency gained no throughput, so the closed loop shows capacity."""
+    """Whether raising the concurrency gained no throughput, so the closed loop shows its peak."""
     proxy_shares_core: bool = True
     """Whether the server's proxy ran on the server's core."""
     has_targets: bool = False
@@ -45,8 +45,6 @@ class Sweep:
     workload: str = ""
     is_cluster: bool = False
     is_echo: bool = False
-    cores: int = 1
-    """The number of cores that the servers had, without any that only a proxy had."""
     has_gateway: bool = False
     is_publishing: bool = False
     """Whether a latency is the time from publishing to delivery."""
@@ -54,12 +52,29 @@ class Sweep:
     """The run's budget for the p99."""
     _checks: list[Scene] = field(default_factory=list)
     """The sustained loads at other rates than those of `rates`."""
+    _steps: list[_staircase.Step] = field(default_factory=list)
+    _searched_s: float | None = None
+    """The budget that the staircase followed."""
+    _rates_asked: int = 0
 
-    def _sustained(self, variant: str) -> list[tuple[float, Tail]]:
-        """List a variant's sustained loads with their rates, in ascending order."""
-        rows = ((scene.rate or 0, scene.of(variant)) for scene in (*self.rates, *self._checks))
-        found = {rate: costs.unbroken for rate, costs in rows if costs and costs.unbroken}
-        return sorted(found.items())
+    @property
+    def _is_searched(self) -> bool:
+        return bool(self._steps) and self.budget_s == self._searched_s
+
+    @property
+    def _is_looser(self) -> bool:
+        return (self.budget_s or math.inf) > (self._searched_s or math.inf)
+
+    @property
+    def _asks_capacity(self) -> bool:
+        """Whether a run asks how much load fits: with several rates, or a budget and no rate."""
+        if self._steps or len(self.rates) < 2:
+            return bool(self._steps)
+        return self._rates_asked > 1 or (not self._rates_asked and self.budget_s is not None)
+
+    @property
+    def _baseline(self) -> str:
+        return self.variants[0] if self.has_targets and self.variants else st.PLAIN
 
     @property
     def noun(self) -> str:
@@ -121,26 +136,6 @@ class Sweep:
         costs = self.in_closed_loop(variant)
         return costs.throughput.median if costs and costs.throughput else None
 
-    def falls_behind(self, costs: Costs, rate: float) -> bool:
-        """Whether a variant missed a rate in its interleaved windows, taken together.
-
-        A short window also ends late by a steady latency or a stall. That is no growing backlog if
-        every request was served, and the closed loop reached clearly more.
-        """
-        if (tail := costs.overall) is None or not (costs.is_overloaded or tail.is_overloaded):
-            return False
-        has_reserve = rate < validity.SATURATED_SHARE * (self.throughput(costs.variant) or 0)
-        return bool(tail.lost) or not has_reserve
-
-    @property
-    def judged(self) -> Scene | None:
-        """The stated rate's results, marked as overloaded where the recommendation finds so."""
-        if (scene := self.stated) is None:
-            return None
-        rate = scene.rate or 0
-        rows = [replace(own, is_overloaded=self.falls_behind(own, rate)) for own in scene.costs]
-        return replace(scene, costs=rows)
-
     def best(self, prefix: str) -> str | None:
         """Return the variant with this prefix that has the most throughput, or else least CPU.
 
@@ -150,11 +145,8 @@ class Sweep:
         def merit(variant: str) -> tuple[bool, float, float]:
             costs = self.stated and self.stated.of(variant)
             is_real = not variant.endswith(":relay")
-            return (
-                is_real,
-                self.throughput(variant) or 0,
-                -(costs.server_cores or 0) if costs else 0,
-            )
+            cores = (costs.server_cores or 0) if costs else 0
+            return is_real, self.throughput(variant) or 0, -cores
 
         own = (one for one in self.variants if one.startswith(prefix) and not self.has_targets)
         return max(own, key=merit, default=None)
@@ -189,7 +181,6 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         stated=carried[-1] if carried else next(iter(wanted), None),
         is_capacity=scenario.get("calibration", {}).get(workload, {}).get("is_plateau", False),
         proxy_shares_core=_placement.core_of(summary.manifest, workload, "server_proxy") in cores,
-        cores=len(cores),
         has_gateway=_placement.has_gateway(summary.manifest, workload),
         is_cluster=workload in scenario.get("cluster", ()),
         is_echo=not (custom.get("handler") or scenario.get("targets") or workload == CLUSTER_JSON)
@@ -199,19 +190,22 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         has_targets=bool(scenario.get("targets")),
         workload=workload,
         _checks=[scene for scene in summary._checks if scene.workload == workload],
+        _steps=[step for step in summary._steps if step.workload == workload],
+        _searched_s=_staircase.budget_of(summary.manifest),
+        _rates_asked=len(scenario.get("rates_asked", ())),
     )
 
 
 def _has_idle_time(scene: Scene) -> bool:
     """Whether no variant fills its core, which would cap the CPU time that it seems to add."""
-    return not any(one.server_is_saturated or one.is_overloaded for one in scene.costs)
+    return not any(costs.server_is_saturated or costs._is_behind for costs in scene.costs)
 
 
 def _is_carried(scene: Scene) -> bool:
-    """Whether no variant is overloaded, and the encrypted ones can be told apart by CPU time."""
-    encrypted = [one for one in scene.costs if one.variant not in (st.PLAIN, *TWINS)]
-    is_full = bool(encrypted) and all(one.server_is_saturated for one in encrypted)
-    return not is_full and not any(one.is_overloaded for one in scene.costs)
+    """Whether all keep up in short windows, and CPU time can tell the encrypted variants apart."""
+    encrypted = [costs for costs in scene.costs if costs.variant not in (st.PLAIN, *TWINS)]
+    is_full = bool(encrypted) and all(costs.server_is_saturated for costs in encrypted)
+    return not is_full and not any(costs._is_behind for costs in scene.costs)
 
 
 def paired(scene: Scene | None, own: str, other: str, metric: str) -> Comparison | None:

@@ -5,8 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 
+from ztransport_bench.analysis import coverage
 from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis._reasons import OVERLOADED, SATURATED
 from ztransport_bench.analysis.decision import decide
+from ztransport_bench.analysis.intervals import INCONCLUSIVE, TIE
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import (
     _CLUSTER_DEEP,
@@ -29,8 +32,9 @@ from ztransport_bench.report import (
     markdown,
     words,
 )
-from ztransport_bench.report._added_costs import NO_COST
+from ztransport_bench.report._added_costs import UNCLEAR
 
+EFFECTS = {SATURATED: "fills the servers' core with", OVERLOADED: "is too high for"}
 QUESTIONS = {
     "handler": (CLUSTER_JSON, "request", _answers.handler),
     "large": (CLUSTER_LARGE, "request", _answers.large),
@@ -48,7 +52,7 @@ def first_screen(summary: Summary) -> list[str]:
     remarks = [*_load(sweep, "request"), *_machine(summary)]
     remarks += _disturbance(summary) if summary.throttled else ()
     table = _table(sweep, names, deep(summary))
-    return [table, " ".join([_answers.cheapest(sweep), *at_size]), " ".join(remarks)]
+    return [table, " ".join([_answers.cheapest(decide(summary)), *at_size]), " ".join(remarks)]
 
 
 def deep(summary: Summary) -> Scene | None:
@@ -73,8 +77,11 @@ def captioned_table(sweep: Sweep, unit: str, more: Scene | None = None) -> list[
         for name in names
         if sweep.closed and _workload_tables.is_generator_bound(sweep.closed, name)
     )
-    if full := [words.named(name) for name in names if _answers.is_saturated(sweep, name)]:
-        remarks.append(f"That rate needs more than the servers' core with {words.listed(full)}.")
+    for state, effect in EFFECTS.items():
+        if affected := [
+            name for name in names if sweep.stated and sweep.stated._obstacle(name) == state
+        ]:
+            remarks.append(f"That rate {effect} {words.listed([*map(words.named, affected)])}.")
     if limited := words.listed([words.brief_way(name) for name in bound]):
         remarks.append(f"The load generator, not the server, limited the rate of {limited}.")
     return [_table(sweep, names, more), " ".join(remarks)]
@@ -83,14 +90,10 @@ def captioned_table(sweep: Sweep, unit: str, more: Scene | None = None) -> list[
 def ladder(summary: Summary) -> list[str]:
     """Return the paragraphs for a run of several rates: its answer, and each variant's capacity."""
     decision = decide(summary)
-    search, (variant, *_) = decision._evidence.search, decision._evidence.checked
-    answer = [*_capacities.shares(search)]
-    answer += [_recommendation.verdict(decision)] if decision.recommended else []
-    answer += _capacities.limit(search, variant, f"For {words.named(variant)}, the")
-    headers, rows = _capacities.table(search)
+    headers, rows = _capacities.table(decision)
     table = markdown._table([*map(words.capitalised, headers)], rows, text_columns=(0, 3))
-    plan = " ".join(_capacities.planning(search, variant))
-    return [" ".join(answer), table, _capacities.remark(search), plan]
+    remark = _capacities.remark(decision._evidence.sweep)
+    return [_recommendation.text(summary, decision), table, remark]
 
 
 def origin(summary: Summary) -> str:
@@ -131,7 +134,7 @@ def _machine(summary: Summary) -> Iterator[str]:
 def _disturbance(summary: Summary) -> Iterator[str]:
     if summary.throttled:
         yield "A CPU quota throttled the run."
-    elif conditions._is_busy(summary):
+    elif coverage._machine(summary) == coverage._BUSY:
         share = words.percent(summary.disturbed / summary.windows)
         yield f"Other load disturbed {share} of the windows."
 
@@ -141,6 +144,8 @@ def _load(sweep: Sweep, unit: str) -> Iterator[str]:
     rows = [costs for scene in (sweep.stated, sweep.closed) if scene for costs in scene.costs]
     if sweep.stated:
         yield f"CPU time and latency are per {unit} at {sweep.stated.rate:,.0f} a second."
+        if sweep.closed:
+            yield f"At higher rates, batching makes each {unit} cheaper."
     else:
         yield f"CPU time is per {unit}, under the same load as the throughput."
     if any(costs.rough for costs in rows):
@@ -154,15 +159,13 @@ def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
     if sweep.is_cluster:
         columns["Encrypts"] = [_hops(sweep, name) for name in names]
     texts = range(len(columns))
+    load = f" at {sweep.stated.rate:,.0f}/s" if sweep.stated else ""
     for title, scene, metric in (
-        ("Server CPU, µs", sweep.stated or sweep.closed, st.SERVER_CPU),
+        (f"Server CPU{load}, µs", sweep.stated or sweep.closed, st.SERVER_CPU),
         ("Median latency, µs", sweep.stated, st.P50),
     ):
         if scene:
-            columns[title] = [
-                "saturated" if _answers.is_saturated(sweep, name) else _added(scene, name, metric)
-                for name in names
-            ]
+            columns[title] = [_added(scene, name, metric) for name in names]
     for closed in filter(None, (sweep.closed, more)):
         title = words.with_concurrency("Throughput", closed)
         columns[title] = [_throughput(closed, name) for name in names]
@@ -170,10 +173,11 @@ def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
 
 
 def _added(scene: Scene, variant: str, metric: str) -> str:
-    if (more := _added_costs.of(scene, variant, metric)) is None or variant == st.PLAIN:
+    if (more := _added_costs.addition(scene, variant, metric, "+")) is None:
         return _added_costs.cell(scene, variant, metric)
-    most = _added_costs.ceiling(more)
-    return f"{NO_COST} (≤ {most})" if most else _added_costs.amount(more, "+")
+    if more.unclear:
+        return f"{more.unclear.removeprefix('an ')} ({more.amount.replace('at most', '≤')})"
+    return more.amount
 
 
 def _throughput(scene: Scene, variant: str) -> str:
@@ -181,8 +185,10 @@ def _throughput(scene: Scene, variant: str) -> str:
     if found is None or not found.ratio.has_verdict:
         return _workload_tables.change(scene, variant) + "/s" * (variant == st.PLAIN)
     ratio = found.ratio
-    if not ratio.excludes_one:
-        return f"{NO_COST} (≤ {math.ceil(100 * (1 - ratio.low))} %)"
+    if found._cost == INCONCLUSIVE:
+        return f"{INCONCLUSIVE} {words.bounds(ratio)}"
+    if found._cost == TIE:
+        return f"{UNCLEAR[TIE]} (≤ {math.ceil(100 * (1 - ratio.low))} %)"
     # The longer side of an interval, as ±, must not make a clear change look like none.
     is_clear = math.ceil(100 * words._reach(ratio)) < abs(round(100 * (ratio.median - 1)))
     return words.with_reach(ratio) if is_clear else words.bounds(ratio).strip("()")

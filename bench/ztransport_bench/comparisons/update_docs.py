@@ -15,11 +15,13 @@ import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import grpc_scene, main_sweep, sweep_of
@@ -68,7 +70,10 @@ def summary_of(record: Path) -> Summary:
 def section(record: Path, summary: Summary) -> str:
     """Build the results page's section for the main workload, with its marker comments."""
     answer = _results.question(
-        main_sweep(summary), "request", _answers.small, _results.deep(summary)
+        main_sweep(summary),
+        "request",
+        partial(_answers.small, decide(summary)),
+        _results.deep(summary),
     )
     return _paragraphs("headline", record, [*answer, f"![{COSTS_TITLE}]({COSTS_CHART.name})"])
 
@@ -84,7 +89,8 @@ def grpc(record: Path, summary: Summary) -> str:
         return _marked("grpc", record, ["This record has no gRPC workload."])
     chart = f"![CPU time of a gRPC call for each place where TLS can end]({GRPC_CHART.name})"
     sweep = replace(sweep_of(summary, scene.workload), stated=None)
-    answer = f"{_answers.cheapest(sweep, 'gRPC')} {_comparison_sentences.of_grpc(scene)}"
+    decision = decide(summary, sweep=replace(sweep, rates=[]))
+    answer = f"{_answers.cheapest(decision, 'gRPC')} {_comparison_sentences.of_grpc(scene)}"
     table = _results.captioned_table(sweep, "call")
     origin = " ".join([_results.origin(summary), *_results.proxies(summary)])
     return _paragraphs("grpc", record, [answer, *table, chart, origin])
@@ -240,10 +246,11 @@ def _missed(finding: Mapping[str, str]) -> str:
 def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
     _publishable.check_run(record, summary, _shown(summary))
     if _is_ladder(summary):
-        from ztransport_bench.report.charts import MARKS
+        from ztransport_bench.report.charts import MARKS, STEPS
 
         images = [f"![{title}]({path.name})" for path, title in LADDER_CHARTS.items()]
-        parts = [*_results.ladder(summary), " ".join(images), MARKS, _results.origin(summary)]
+        marks = f"{MARKS} {STEPS}" if summary._steps else MARKS
+        parts = [*_results.ladder(summary), " ".join(images), marks, _results.origin(summary)]
         return [(PAGE, _paragraphs("ladder", record, parts))]
     found = [(PAGE, grpc(record, summary))] if grpc_scene(summary) else []
     if _is_only_grpc(summary):

@@ -248,7 +248,7 @@ def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | Non
     given = settings.given(*OF_A_WORKLOAD)
     if settings.names("workload"):
         if given:
-            raise BenchError(f"--workload names a preset, which has its own {given[0]}: give one")
+            raise BenchError(f"{given[0]} cannot be combined with --workload, which names a preset")
         return None
     if not given and not _listed(settings.rate):
         return None

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ztransport_bench.analysis import _points, _reasons, _staircase
-from ztransport_bench.analysis._capacity import Capacity, Search
-from ztransport_bench.analysis._ladder import Limit, Step
-from ztransport_bench.analysis.statistics import Costs
+from ztransport_bench.analysis import _reasons, intervals
+from ztransport_bench.analysis.decision import Capacity, Decision, Evidence
 from ztransport_bench.analysis.sweep import Sweep
 from ztransport_bench.report import _sustained_load, words
-from ztransport_bench.report._added_costs import NO_COST
 from ztransport_bench.report.words import UNKNOWN, Grid
 
+UNCLEAR = {
+    intervals.TIE: "There is no measurable cost in capacity for {}.",
+    intervals.INCONCLUSIVE: "The cost in capacity is inconclusive for {}: try more --blocks.",
+}
+LIMITS = {_reasons.GENERATOR_BEHIND: "load generator", _reasons.SHEDS: "shedding"}
 STAIRCASE = (
     "At these rates three of four short windows pass, so some requests are late. They compare the "
     "variants and promise no p99. Rates drift with the machine more than shares do."
@@ -25,135 +27,106 @@ def within(sweep: Sweep) -> str:
     return f" with p99 within {words.duration(1e6 * sweep.budget_s)}" if sweep.budget_s else ""
 
 
-def shares(search: Search) -> Iterator[str]:
-    """State each variant's share of the baseline's capacity, if a staircase found any."""
-    found = {name: search.capacity(name) for name in search.steps if name != search.baseline}
-    known = [(words.named(name), share(own)) for name, own in found.items() if own.share]
-    if known:
-        (name, first), *others = known
-        parts = [f"{name} carries {first}", *map(" ".join, others)]
-        whole = f"{words.way(search.baseline)}'s capacity{within(search.sweep)}"
-        yield f"Of {whole}, {words.listed(parts)}."
-    if equal := [words.named(name) for name in found if _may_be_equal(search, name)]:
-        yield f"For {words.listed(equal)}, the interval includes 100 %: {NO_COST}."
+def shares(decision: Decision) -> Iterator[str]:
+    """State the recommended variant's share of capacity, and name those that show no difference."""
+    findings, baseline = decision._evidence.findings, words.way(decision._evidence.sweep._baseline)
+    for name in decision.recommended[:1]:
+        if name in findings:
+            part = share(decision.capacity[name])
+            yield f"The capacity of {words.named(name)} is {part} of {baseline}'s."
+    for finding, sentence in UNCLEAR.items():
+        if names := [words.named(name) for name in findings if findings[name] == finding]:
+            yield sentence.format(words.listed(names))
 
 
-def _may_be_equal(search: Search, variant: str) -> bool:
-    ratio = _staircase.ratio(search.steps[variant], search.steps.get(search.baseline, []))
-    return ratio is not None and ratio.has_verdict and not ratio.excludes_one
-
-
-def share(own: Capacity) -> str:
+def share(capacity: Capacity) -> str:
     """Format a share of the baseline's capacity, with its bounds if it has both."""
-    if own.share is None:
+    if capacity.share is None:
         return UNKNOWN
-    low, high = own.share_low, own.share_high
+    low, high = capacity.share_low, capacity.share_high
     bounds = f" ({100 * low:,.0f} to {100 * high:,.0f})" if low and high and low < high else ""
-    return f"{100 * own.share:,.0f} %{bounds}"
+    return f"{100 * capacity.share:,.0f} %{bounds}"
 
 
-def cells(own: Capacity | None) -> list[str]:
+def cells(capacity: Capacity | None) -> list[str]:
     """Format a capacity's rate and share."""
-    if own is None or own.rate is None:
-        return ["none" if own else UNKNOWN, UNKNOWN]
-    return [words.count(own.rate), share(own)]
+    if capacity is None or capacity.rate is None:
+        return ["none" if capacity else UNKNOWN, UNKNOWN]
+    return [words.count(capacity.rate), share(capacity)]
 
 
-def limit(search: Search, variant: str, opening: str) -> Iterator[str]:
-    """State a variant's highest listed rate, or that it has no rate at all."""
-    sweep, name = search.sweep, words.way(variant)
-    if search.steps:
-        if search.capacity(variant).rate is None:
-            yield f"No rate passed{within(sweep)} for {name}: {_limited_by(search, variant)}."
+def limit(decision: Decision, variant: str) -> Iterator[str]:
+    """State a variant's highest listed rate, and whether noise decided it."""
+    sweep, trials = decision._evidence.sweep, decision._evidence.trials[variant]
+    if sweep._steps or trials.refutation or not trials.passed_rate:
         return
-    own = search.limits[variant]
-    failure = _failure(own.failed) if own.failed else "no higher one was offered"
-    if search.refutation(variant):
-        yield f"No rate is shown to pass{within(sweep)} for {name}."
-    elif own.passed is None:
-        yield f"No rate is shown to pass{within(sweep)} for {name}: {failure}."
-    else:
-        highest = f"{own.rate:,.0f} {sweep.noun} a second"
-        yield f"{opening} highest rate{within(sweep)} in short windows is {highest}; {failure}."
-        yield from _noise(own)
-
-
-def _failure(step: Step) -> str:
-    return f"{step.rate:,.0f}/s failed ({words.reason(step.failure)})"
-
-
-def _noise(own: Limit) -> Iterator[str]:
-    if step := own.noisy:
-        cause = f"{step.rate:,.0f}/s is uncertain ({words.reason(step.doubt)})"
-        cause = f"the lower rate of {_failure(step)}" if step.rate < own.rate else cause
+    failure = "no higher one was offered"
+    if trials.failed:
+        failure = f"{trials.failed.rate:,.0f}/s failed ({words.reason(trials.failed.failure)})"
+    highest = f"{trials.passed_rate:,.0f} {sweep.noun} a second"
+    yield f"Its highest rate{within(sweep)} in short windows is {highest}; {failure}."
+    if noisy := trials.noisy:
+        cause = f"{noisy.rate:,.0f}/s is uncertain ({words.reason(noisy.doubt)})"
+        if noisy.rate < trials.passed_rate:
+            cause = f"the lower rate of {noisy.rate:,.0f}/s failed ({words.reason(noisy.failure)})"
         yield f"Noise decided that: {cause}, so another run may find a different limit."
 
 
-def planning(search: Search, variant: str) -> Iterator[str]:
+def planning(decision: Decision, variant: str) -> Iterator[str]:
     """State the rate to plan with, and the sustained load that it rests on."""
-    sweep, most = search.sweep, search.capacity(variant).rate
-    failed = [rate for rate, _ in sweep._sustained(variant)]
-    if rate := search.sustained_rate(variant):
-        yield f"Plan with {rate:,.0f} {sweep.noun} a second for {words.named(variant)}."
-    elif failed and failed[0] <= (most or failed[0]):
-        lower = f"--rate {failed[0] / 2:.0f}"
+    sweep, trials = decision._evidence.sweep, decision._evidence.trials[variant]
+    name = words.named(variant)
+    if trials.sustained_rate:
+        yield f"Plan with {trials.sustained_rate:,.0f} {sweep.noun} a second for {name}."
+    elif trials.refutation:
+        lower = f"--rate {trials.sustained[0].rate / 2:.0f}"
+        yield f"No rate is shown to pass{within(sweep)} for {name}."
         yield f"No rate to plan with: sustained load failed. Look for pauses, or try {lower}."
-    elif most:
-        yield "No rate to plan with: short windows can hide a pause, and sustained load is missing."
-    yield from _sustained_load.observed(sweep, variant)
+    elif decision.capacity[variant].rate:
+        yield f"No rate to plan with for {name}: no sustained load has passed."
+        yield "Short windows can hide a pause."
+    else:
+        yield f"No rate is shown to pass{within(sweep)} for {name}."
+    yield from _sustained_load.observed(decision._evidence, variant)
 
 
-def table(search: Search) -> Grid:
+def table(decision: Decision) -> Grid:
     """Tabulate each variant's capacity, all by the same test."""
-    sweep = search.sweep
+    sweep = decision._evidence.sweep
     budget = within(sweep).replace(" with", ",", 1)
-    if search.steps:
-        headers = [f"capacity{budget}", "share (95 %)", f"{sweep.noun}/s", "limited by"]
-        return Grid(headers, [_staircase_row(search, name) for name in search.steps])
     headers = [f"{sweep.noun}/s{budget}", "highest passed", "next failed", "decided by"]
-    return Grid(headers, list(map(_ladder_row, search.limits.values())))
+    if sweep._is_searched:
+        headers = [f"capacity{budget}", "share (95 %)", f"{sweep.noun}/s", "limited by"]
+    elif sweep._steps:
+        headers = [f"capacity{budget}", f"{sweep.noun}/s, at least"]
+    return Grid(headers, [[words.way(name), *_row(decision, name)] for name in decision.capacity])
 
 
-def remark(search: Search) -> str:
+def _row(decision: Decision, variant: str) -> list[str]:
+    sweep, trials = decision._evidence.sweep, decision._evidence.trials[variant]
+    if sweep._is_searched:
+        rate = words.supported(trials.searched, 2) if trials.searched else "none"
+        cause = trials.limited_by or "nothing failed"
+        return [share(decision.capacity[variant]), rate, LIMITS.get(cause, cause)]
+    if sweep._steps:
+        return cells(decision.capacity[variant])[:1]
+    rates = trials.passed_rate, trials.failed and trials.failed.rate
+    failure = trials.failed.failure if trials.failed else None
+    cause = "noise" if trials.noisy else words.reason(failure)
+    return [*(f"{rate:,.0f}" if rate else "none" for rate in rates), LIMITS.get(cause, cause)]
+
+
+def remark(sweep: Sweep) -> str:
     """Say how to read the `table`."""
-    return STAIRCASE if search.steps else LADDER
+    return STAIRCASE if sweep._is_searched else LADDER
 
 
-def _staircase_row(search: Search, name: str) -> list[str]:
-    own, rate = search.capacity(name), _staircase.rate(search.steps[name])
-    shown = words.supported(rate, 2) if rate else "none"
-    return [words.way(name), share(own), shown, _limited_by(search, name)]
-
-
-def _limited_by(search: Search, name: str) -> str:
-    cause = _staircase.limited_by(search.steps[name]) or "nothing failed"
-    return {_reasons.GENERATOR_BEHIND: "load generator", _reasons.SHEDS: "shedding"}.get(
-        cause, cause
-    )
-
-
-def _ladder_row(own: Limit) -> list[str]:
-    rates = (f"{step.rate:,.0f}" if step else "none" for step in (own.passed, own.failed))
-    failure = words.reason(own.failed.failure) if own.failed else ""
-    decider = "load generator" if failure == _reasons.GENERATOR_BEHIND else failure
-    return [words.way(own.variant), *rates, "noise" if own.noisy else decider]
-
-
-def p99_by_rate(sweep: Sweep) -> Grid:
+def p99_by_rate(evidence: Evidence) -> Grid:
     """Tabulate the p99 of all requests in the short windows, with a row for each offered rate."""
-    rows = [
-        [f"{rate:,.0f}/s", *(_p99(sweep, scene.of(name), rate) for name in sweep.columns)]
-        for scene in sweep.rates
-        if (rate := scene.rate)
-    ]
-    return Grid(["p99 latency at", *map(words.heading, sweep.columns)], rows)
-
-
-def _p99(sweep: Sweep, costs: Costs | None, rate: float) -> str:
-    if costs is None or (tail := costs.overall) is None:
-        return UNKNOWN
-    if sweep.falls_behind(costs, rate):
-        return _reasons.OVERLOADED
-    if shed := _points.sheds(tail):
-        return words.reason(shed)
-    return "failed" if tail.lost else words.duration(tail.p99_us)
+    names = [name for name in evidence.sweep.columns if name in evidence.trials]
+    rows = {scene.rate: dict.fromkeys(names, UNKNOWN) for scene in evidence.sweep.rates}
+    for name in names:
+        for trial in evidence.trials[name].short:
+            rows[trial.rate][name] = words.reason(trial.fault) or words.duration(trial.tail.p99_us)
+    headers = ["p99 in short windows at", *map(words.heading, names)]
+    return Grid(headers, [[f"{rate:,.0f}/s", *row.values()] for rate, row in rows.items()])

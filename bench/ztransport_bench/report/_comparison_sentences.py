@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis._reasons import CHEAPER, SATURATED
 from ztransport_bench.analysis.statistics import Comparison, Scene, Summary
 from ztransport_bench.analysis.sweep import Sweep, main_sweep, paired
 from ztransport_bench.plan.variants import EDGE
@@ -31,15 +32,11 @@ def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.SERVER_CPU, st.P50)) ->
     first = sweep.best(st.TLS) or sweep.best(st.MTLS) or single or pair or st.TLS
     # Only the first sentence that mentions a proxy says whether the proxy shared the server's core.
     shared = ", which shares one core with the server" if sweep.proxy_shares_core else ""
+    pair_name = f"a pair of {words.proxy(pair or '')}{'' if single else shared}"
     wanted = [
         ("plaintext", first, st.PLAIN, at_rate),
         (_proxy(sweep, single or "") + shared, st.TLS, single, at_rate),
-        (
-            f"a pair of {words.proxy(pair or '')}{'' if single else shared}",
-            pair_counterpart,
-            pair,
-            (),
-        ),
+        (pair_name, pair_counterpart, pair, ()),
         (f"the {words.way(sweep.mesh or '')}", st.TLS, sweep.mesh, at_rate),
         ("the edge, which also checks and audits each call", st.TLS, EDGE, ()),
     ]
@@ -81,19 +78,12 @@ def of_grpc(scene: Scene) -> str:
 
 
 def _proxy(sweep: Sweep, variant: str) -> str:
-    """Return a proxy's name, calling it "the best proxy" if it is measurably the fastest.
-
-    For that, its throughput interval must lie above those of all other proxies except the built-in
-    relay.
-    """
-    real = [one for one in sweep.variants if one.startswith(st.PROXY_TLS) and "relay" not in one]
-    changes = {
-        one: found.ratio
-        for one in real
-        if sweep.closed and (found := sweep.closed.between(one, st.TLS, st.THROUGHPUT))
-    }
-    own = changes.pop(variant, None)
-    if own and own.has_verdict and changes and all(one.high < own.low for one in changes.values()):
+    """Name a proxy, as "the best proxy" if it beats all others but the built-in relay."""
+    real = [
+        name for name in sweep.variants if name.startswith(st.PROXY_TLS) and "relay" not in name
+    ]
+    pairs = [paired(sweep.closed, variant, name, st.THROUGHPUT) for name in real if name != variant]
+    if pairs and all(pair and pair._cost == CHEAPER for pair in pairs):
         return f"the best proxy ({words.proxy(variant)})"
     return words.proxy(variant)
 
@@ -103,13 +93,11 @@ def _findings(sweep: Sweep, own: str, other: str, metrics: Sequence[str]) -> Ite
         yield _phrase(one)
     if (scene := sweep.stated) is None:
         return
-    # On a saturated core, CPU per message is just one core divided by the rate, so it is not
-    # compared.
-    is_full = any(costs and costs.server_is_saturated for costs in map(scene.of, (own, other)))
-    usable = (metric for metric in metrics if not (is_full and metric == st.SERVER_CPU))
-    phrases = [_phrase(one) for metric in usable if (one := paired(scene, own, other, metric))]
-    if is_full and metrics and not phrases:
-        phrases = ["cannot be compared in CPU, as the server's core is saturated"]
+    if (state := scene._obstacle(own, other)) and metrics and scene.of(own) and scene.of(other):
+        cause = "the server's core" if state == SATURATED else "one of them"
+        phrases = [f"cannot be compared, as {cause} is {state}"]
+    else:
+        phrases = [_phrase(one) for metric in metrics if (one := paired(scene, own, other, metric))]
     if phrases:
         yield f"at {scene.rate:,.0f}/s {'it ' if sweep.closed else ''}{' and '.join(phrases)}"
 

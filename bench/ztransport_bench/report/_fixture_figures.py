@@ -23,6 +23,7 @@ def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
     figures["bytes_per_second"] = costs.bytes_per_second
     if scene.load == "open":
         figures |= {"rate": scene.rate, "cores": costs.cores, "overloaded": costs.is_overloaded}
+        figures["state"] = costs.state
         figures |= {f"response_p{100 * p:g}_us": us for p, us in costs.response_us.items()}
     elif costs.throughput is not None:
         figures |= {"throughput": costs.throughput.median, "limited_by": costs.limited_by}
@@ -37,9 +38,12 @@ def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
 
 
 def of_capacity(decision: Decision, variant: str) -> dict[str, Any]:
-    """Flatten a variant's capacity; empty unless the run asks how much load fits."""
-    own = asdict(decision.capacity[variant]) if variant in decision.capacity else {}
-    return {f"capacity_{name}": value for name, value in own.items()}
+    """Flatten a variant's capacity and rate to plan with, where the run has them."""
+    capacity = asdict(decision.capacity[variant]) if variant in decision.capacity else {}
+    figures = {f"capacity_{name}": value for name, value in capacity.items()}
+    if (trials := decision._evidence.trials.get(variant)) and (capacity or trials.sustained):
+        figures["sustained_rate"] = trials.sustained_rate
+    return figures
 
 
 def _additions(costs: Costs) -> dict[str, Any]:

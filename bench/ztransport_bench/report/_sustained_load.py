@@ -4,50 +4,54 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ztransport_bench.analysis import _points
+from ztransport_bench.analysis import _reasons
 from ztransport_bench.analysis._tails import Tail
+from ztransport_bench.analysis.decision import Evidence
 from ztransport_bench.analysis.statistics import Costs, Scene
-from ztransport_bench.analysis.sweep import Sweep
 from ztransport_bench.report import words
 
 MARK = "*"
 
 
-def observed(sweep: Sweep, variant: str) -> Iterator[str]:
+def observed(evidence: Evidence, variant: str) -> Iterator[str]:
     """Describe each sustained load of a variant, the one at the lowest rate in full."""
-    checks = sweep._sustained(variant)
-    for rate, tail in checks[:1]:
-        load = f"In {tail.seconds:.3g} s of sustained load at {rate:,.0f}/s, {words.way(variant)}"
+    for number, load in enumerate(evidence.trials[variant].sustained):
+        tail, outcome = load.tail, _outcome(load.tail, load.failure)
+        if number:
+            yield f"At {load.rate:,.0f}/s it {outcome}."
+            continue
         if tail.count:
-            slowest = f"{tail.count:,} {sweep.noun} took {words.duration(tail.slowest_us)}"
-            yield f"{load} {_outcome(tail)}; the slowest of {slowest}."
-        else:
-            yield f"{load} completed nothing."
-    for rate, tail in checks[1:]:
-        yield f"At {rate:,.0f}/s it {_outcome(tail)}."
+            outcome += f"; the slowest of {tail.count:,} {evidence.sweep.noun} took "
+            outcome += words.duration(tail.slowest_us)
+        opening = f"In {tail.seconds:.3g} s of sustained load at {load.rate:,.0f}/s"
+        yield f"{opening}, {words.way(variant)} {outcome}."
 
 
-def _outcome(tail: Tail) -> str:
+def _outcome(tail: Tail, failure: _reasons.Reason | None) -> str:
     p99 = f"a p99 of {words.duration(tail.p99_us)}"
+    if not tail.count:
+        return "completed nothing"
     if tail.lost:
         return f"left {tail.lost:,} unanswered, and had {p99} for the rest"
-    if shed := _points.sheds(tail):
-        return f"shed {words.percent(*shed.figures)} of the load"
+    if failure and failure.cause == _reasons.SHEDS:
+        return f"shed {words.percent(*failure.figures)} of the load"
     return f"fell behind, with {p99}" if tail.is_overloaded else f"had {p99}"
 
 
-def caveat(costs: Costs | None, budget_s: float | None, *, is_checked: bool) -> Iterator[str]:
+def caveat(evidence: Evidence, variant: str) -> Iterator[str]:
     """Qualify a p99 within the budget: it was not checked, or the short windows contradict it."""
-    if costs is None or (tail := costs.overall) is None or budget_s is None:
+    budget_s, short = evidence.sweep.budget_s, evidence.trials[variant].short
+    if not (budget_s and short):
         return
-    if not is_checked:
+    nearest = min(short, key=lambda trial: abs(trial.rate - (evidence.rate or 0)))
+    if not evidence.points[variant].unbroken:
         yield (
-            f"The p99 of {words.way(costs.variant)} was within {words.duration(1e6 * budget_s)} in "
-            f"windows of {words.duration(1e6 * tail.window_s)}, but those can hide a pause: "
-            "measure with --rate and --p99 to check."
+            f"The p99 of {words.way(variant)} was within {words.duration(1e6 * budget_s)} in "
+            f"windows of {words.duration(1e6 * nearest.tail.window_s)}, but those can hide a "
+            "pause: measure with --rate and --p99 to check."
         )
-    elif _points.over_budget(tail, budget_s):
-        yield f"Earlier, its short windows had a p99 of {words.duration(tail.p99_us)}."
+    elif nearest.failure:
+        yield f"Earlier, its short windows had a p99 of {words.duration(nearest.tail.p99_us)}."
 
 
 def cell(costs: Costs) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Costs, Scene
 from ztransport_bench.report import _added_costs, _sustained_load, words
 from ztransport_bench.report.words import UNKNOWN, Grid
@@ -30,6 +29,8 @@ THREE_DIGITS_US = 100
 
 Column = tuple[str, Callable[[Costs], str]]
 NO_CPU: Column = "CPU", lambda _: "unknown"
+CORES: Column = "server cores", lambda row: _figure(row.server_cores)
+BYTES: Column = "MB/s", lambda row: words.count(row.bytes_per_second and row.bytes_per_second / 1e6)
 
 
 def throughput(scene: Scene | None, variants: Sequence[str], *, is_brief: bool = False) -> Grid:
@@ -39,7 +40,7 @@ def throughput(scene: Scene | None, variants: Sequence[str], *, is_brief: bool =
     _, change, limit, size = _closed(scene)
     if is_brief:
         change = f"vs {words.way(scene.baseline)}", _change(scene, st.THROUGHPUT, is_brief=True)[1]
-    rate: Column = "messages/s", lambda one: words.supported(one.throughput)
+    rate: Column = "messages/s", lambda row: words.supported(row.throughput)
     cpu: Column = "server CPU", _server_cpu
     columns = [rate, change, limit, size, NO_CPU if scene.has_targets else cpu, *_outcomes(scene)]
     held = words.concurrency(scene) if is_brief else ""
@@ -55,23 +56,23 @@ def _server_cpu(costs: Costs) -> str:
 
 def grpc(scene: Scene) -> Grid:
     """Tabulate each gRPC variant's throughput and its server-side CPU time per call."""
-    rate: Column = "calls/s", lambda one: _two_digits(one.throughput)
+    rate: Column = "calls/s", lambda row: words.supported(row.throughput)
     cpu = [_share("server µs", "broker"), _share("proxy µs", "server_proxy")]
     both = "CPU of both vs plaintext", _change(scene, st.SERVER_CPU)[1]
     _, change, limit, _ = _closed(scene)
     columns = [rate, change, limit, *cpu, both, *_outcomes(scene)]
-    return _grid("variant", scene, [one.variant for one in scene.costs], columns)
+    return _grid("variant", scene, [row.variant for row in scene.costs], columns)
 
 
 def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
     """Achieved rate, latency and cores of some variants in open loop."""
     if scene is None:
         return Grid([], [])
-    more = [_change(scene, st.P50, is_brief=True), NO_CPU] if scene.has_targets else _cores()
+    more = [_change(scene, st.P50, is_brief=True), NO_CPU] if scene.has_targets else [CORES]
     columns: list[Column] = [
         ("achieved/s", _rate),
-        ("p50", lambda one: words.supported_duration(one.p50_us)),
-        ("p90", lambda one: words.supported_duration(one.p90_us)),
+        ("p50", lambda row: words.supported_duration(row.p50_us)),
+        ("p90", lambda row: words.supported_duration(row.p90_us)),
         ("p99", _sustained_load.cell),
     ]
     columns += [*more, *_state(scene), *_outcomes(scene)]
@@ -80,14 +81,14 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
 
 def added_at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
     """Like `at_rate`, but begin with the CPU time and latency that a variant adds to plaintext."""
-    if scene is None or not scene.of(st.PLAIN):
+    if scene is None or scene._obstacle(st.PLAIN):
         return at_rate(scene, variants)
     columns: list[Column] = [
-        ("CPU µs", lambda one: _added_costs.cell(scene, one.variant, st.SERVER_CPU)),
-        ("p50 µs", lambda one: _added_costs.cell(scene, one.variant, st.P50)),
-        ("p90", lambda one: words.supported_duration(one.p90_us)),
+        ("CPU µs", lambda row: _added_costs.cell(scene, row.variant, st.SERVER_CPU)),
+        ("p50 µs", lambda row: _added_costs.cell(scene, row.variant, st.P50)),
+        ("p90", lambda row: words.supported_duration(row.p90_us)),
         ("p99", _sustained_load.cell),
-        *_cores(),
+        CORES,
         ("achieved/s", _rate),
     ]
     title = f"at {scene.rate or 0:,.0f} messages/s"
@@ -96,23 +97,23 @@ def added_at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
 
 def costs(scene: Scene) -> Grid:
     """Tabulate every figure of each variant, for one workload and load."""
-    columns = _closed(scene) if scene.load == "closed" else [*_open(), *_tails(), _bytes()]
+    columns = _closed(scene) if scene.load == "closed" else [*_open(), BYTES]
     if scene.has_targets:
         columns += [*(_change(scene, one) for one in (st.P50, st.P99) if scene.rate), NO_CPU]
     else:
-        columns += [("server CPU µs/message", lambda one: words.estimate(one.server_cpu_us))]
-        present = {role for one in scene.costs for role in one.role_cpu_us}
+        columns += [("server CPU µs/message", lambda row: words.estimate(row.server_cpu_us))]
+        present = {role for row in scene.costs for role in row.role_cpu_us}
         columns += [
             _change(scene, st.SERVER_CPU),
             *(_role(one) for one in st.ROLES if one in present),
+            CORES,
         ]
-        columns += _cores()
     columns += _state(scene)
     columns += map(_outcome, OUTCOMES)
-    if any(one.statuses for one in scene.costs):
-        columns.append(("statuses", lambda one: words.statuses(one.statuses, one.offered)))
-    columns.append(("blocks", lambda one: f"{one.blocks_counted}/{one.blocks}"))
-    return _grid(_kind(scene), scene, [one.variant for one in scene.costs], columns)
+    if any(row.statuses for row in scene.costs):
+        columns.append(("statuses", lambda row: words.statuses(row.statuses, row.offered)))
+    columns.append(("blocks", lambda row: f"{row.blocks_counted}/{row.blocks}"))
+    return _grid(_kind(scene), scene, [row.variant for row in scene.costs], columns)
 
 
 def parts(scene: Scene) -> Grid:
@@ -120,11 +121,11 @@ def parts(scene: Scene) -> Grid:
     names = [one for one in st.METRICS[scene.load] if one != st.CPU]
     rows = [
         [
-            f"{title}: {words.way(one.over)} vs {words.way(one.base)}",
-            *(words.change(scene.between(one.over, one.base, metric)) for metric in names),
+            f"{title}: {words.way(row.over)} vs {words.way(row.base)}",
+            *(words.change(scene.between(row.over, row.base, metric)) for metric in names),
         ]
         for kind, title in PART_TITLES.items()
-        for one in scene.find(kind, st.CPU)
+        for row in scene.find(kind, st.CPU)
     ]
     return Grid(["part", *(METRIC_TITLES.get(one, one) for one in names)], rows)
 
@@ -135,31 +136,26 @@ def _kind(scene: Scene) -> str:
 
 def _grid(title: str, scene: Scene, variants: Sequence[str], columns: Sequence[Column]) -> Grid:
     rows = [
-        [words.way(one.variant), *(show(one) for _, show in columns)]
-        for one in filter(None, map(scene.of, variants))
+        [words.way(row.variant), *(show(row) for _, show in columns)]
+        for row in filter(None, map(scene.of, variants))
     ]
     return Grid([title, *(name for name, _ in columns)], rows)
 
 
 def _closed(scene: Scene) -> list[Column]:
-    limit: Column = "limited by", lambda one: one.limited_by or UNKNOWN
-    return [("messages/s", _rate), _change(scene, st.THROUGHPUT), limit, _bytes()]
+    limit: Column = "limited by", lambda row: row.limited_by or UNKNOWN
+    return [("messages/s", _rate), _change(scene, st.THROUGHPUT), limit, BYTES]
 
 
 def _open() -> list[Column]:
     return [
         ("achieved/s", _rate),
-        ("p50", lambda one: words.duration(one.response_us[0.5])),
-        ("p90", lambda one: words.duration(one.response_us[0.9])),
-        ("p99 (95 % interval)", lambda one: words.durations(one.p99_us)),
-    ]
-
-
-def _tails() -> list[Column]:
-    return [
-        ("p99.9", lambda one: words.duration(one.response_us[0.999])),
+        ("p50", lambda row: words.duration(row.response_us[0.5])),
+        ("p90", lambda row: words.duration(row.response_us[0.9])),
+        ("p99 (95 % interval)", lambda row: words.durations(row.p99_us)),
+        ("p99.9", lambda row: words.duration(row.response_us[0.999])),
         ("slowest", _slowest),
-        ("generator's delay, p50", lambda one: words.duration(one.send_delay_us.get(0.5))),
+        ("generator's delay, p50", lambda row: words.duration(row.send_delay_us.get(0.5))),
     ]
 
 
@@ -168,33 +164,27 @@ def _slowest(costs: Costs) -> str:
     return words.duration(max((tail.slowest_us for tail in tails if tail.slowest_us), default=None))
 
 
-def _cores() -> list[Column]:
-    return [
-        ("server cores", lambda one: _figure(one.server_cores)),
-    ]
-
-
 def _state(scene: Scene) -> list[Column]:
     is_notable = scene.load == "open" and any(map(words.state, scene.costs))
     return [("state", words.state)] if is_notable else []
 
 
 def _outcomes(scene: Scene) -> list[Column]:
-    return [_outcome(name) for name in OUTCOMES if any(getattr(one, name) for one in scene.costs)]
+    return [_outcome(name) for name in OUTCOMES if any(getattr(row, name) for row in scene.costs)]
 
 
 def _outcome(name: str) -> Column:
-    def show(one: Costs) -> str:
-        count = getattr(one, name)
-        return f"{count:,} ({words.percent(count / max(count, one.offered))})" if count else "0"
+    def show(row: Costs) -> str:
+        count = getattr(row, name)
+        return f"{count:,} ({words.percent(count / max(count, row.offered))})" if count else "0"
 
     return name, show
 
 
 def _change(scene: Scene, metric: str, *, is_brief: bool = False) -> Column:
-    def show(one: Costs) -> str:
-        found = scene.between(one.variant, scene.baseline, metric)
-        if one.variant == scene.baseline:
+    def show(row: Costs) -> str:
+        found = scene.between(row.variant, scene.baseline, metric)
+        if row.variant == scene.baseline:
             return ""
         return words.brief_change(found) if found and is_brief else words.change(found)
 
@@ -204,31 +194,22 @@ def _change(scene: Scene, metric: str, *, is_brief: bool = False) -> Column:
     return f"{METRIC_TITLES.get(metric, metric)} {versus}", show
 
 
-def _bytes() -> Column:
-    return "MB/s", lambda one: words.count(one.bytes_per_second and one.bytes_per_second / 1e6)
-
-
 def _role(role: str) -> Column:
-    return ROLE_TITLES[role], lambda one: _figure(one.role_cpu_us.get(role))
+    return ROLE_TITLES[role], lambda row: _figure(row.role_cpu_us.get(role))
 
 
 def _share(title: str, role: str) -> Column:
     """A role's part of the server side's CPU time, as precise as the whole."""
 
-    def show(one: Costs) -> str:
-        whole, part = one.server_cpu_us, one.role_cpu_us.get(role)
-        return _two_digits(whole.scaled(part / whole.median) if whole and part else None)
+    def show(row: Costs) -> str:
+        whole, part = row.server_cpu_us, row.role_cpu_us.get(role)
+        return words.supported(whole.scaled(part / whole.median) if whole and part else None)
 
     return title, show
 
 
-def _two_digits(one: Estimate | None) -> str:
-    """Format with at least two digits, which keeps close figures of one column in order."""
-    return UNKNOWN if one is None else words.supported_interval(one)[0]
-
-
-def _rate(one: Costs) -> str:
-    return words.count(one.throughput.median if one.throughput else None)
+def _rate(row: Costs) -> str:
+    return words.count(row.throughput.median if row.throughput else None)
 
 
 def _figure(value: float | None) -> str:

@@ -7,12 +7,8 @@ from collections.abc import Sequence
 from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.analysis.sweep import (
-    CLUSTER_ECHO,
-    CLUSTER_LARGE,
-    MANY_CLIENTS,
-    Sweep,
-)
+from ztransport_bench.analysis.sweep import CLUSTER_ECHO, CLUSTER_LARGE, MANY_CLIENTS, Sweep
+from ztransport_bench.plan.settings import CUSTOM
 from ztransport_bench.report import _added_costs, words
 from ztransport_bench.report.words import UNKNOWN, Grid
 
@@ -57,15 +53,11 @@ def _row(scene: Scene) -> str:
 
 def generator_limits(scenes: Sequence[Scene], main: Sweep) -> str:
     """Name the figures of `throughput` that the load generator limited; empty if there are none."""
-    parts = [
-        f'"{_row(scene)}" for {words.listed(names)}'
-        for scene in scenes
-        if (
-            names := [
-                words.brief_way(one) for one in main.columns if is_generator_bound(scene, one)
-            ]
-        )
-    ]
+    parts = []
+    for scene in scenes:
+        names = [name for name in main.columns if is_generator_bound(scene, name)]
+        if names:
+            parts.append(f'"{_row(scene)}" for {words.listed([*map(words.brief_way, names)])}')
     return f"The load generator, not the server, limited {'; '.join(parts)}." if parts else ""
 
 
@@ -97,7 +89,7 @@ def latency(main: Sweep, delivery: Scene | None = None) -> Grid:
 
     `delivery` adds a row with the median time from publishing to delivery.
     """
-    if (scene := main.judged) is None:
+    if (scene := main.stated) is None:
         return Grid([], [])
     costs = list(filter(None, map(scene.of, main.columns)))
     rows = [
@@ -112,7 +104,7 @@ def latency(main: Sweep, delivery: Scene | None = None) -> Grid:
         rows.append(
             [f"{name}, µs", *(_added_costs.cell(delivery, own.variant, st.P50) for own in costs)]
         )
-    title = f"{_name(main)} at {scene.rate or 0:,.0f}/s"
+    title = f"{main.noun if main.workload == CUSTOM else _name(main)} at {scene.rate or 0:,.0f}/s"
     return Grid([title, *(words.heading(own.variant) for own in costs)], rows)
 
 
@@ -124,8 +116,8 @@ def is_generator_bound(scene: Scene, variant: str) -> bool:
 
 def change(scene: Scene, variant: str) -> str:
     """Format a variant's throughput as a change from plaintext's, or else its own."""
-    if found := scene.between(variant, st.PLAIN, st.THROUGHPUT):
-        return words.brief_change(found)
+    if found := scene.between(variant, scene.baseline, st.THROUGHPUT):
+        return words.with_reach(found.ratio)
     costs = scene.of(variant)
     return words.supported(costs.throughput if costs else None)
 

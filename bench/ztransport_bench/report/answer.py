@@ -80,7 +80,7 @@ class Answer:
         return ("\n".join([*_fitted(grid), *words.wrapped(text)]) for grid, text in self.sections)
 
     def _repr_html_(self) -> str:
-        return f"<pre>{html.escape(str(self))}</pre>"
+        return f'<pre style="font-family: monospace">{html.escape(str(self))}</pre>'
 
 
 def _paragraph(*texts: str) -> str:
@@ -103,7 +103,7 @@ def of(summary: Summary) -> Answer:
     variants = list(dict.fromkeys([*sweep.leading, *sweep.variants]))
     without_controls = [name for name in variants if name not in TWINS or sweep.closed is None]
     rated = without_controls or variants
-    scenes, claims = _workload_tables.closed_scenes(summary, sweep), sentences(sweep)
+    scenes = _workload_tables.closed_scenes(summary, sweep)
     shown = [*scenes, *filter(None, [sweep.stated])]
     decision, others, remark = decide(summary), Grid([], []), ""
     advice = _recommendation.text(summary, decision)
@@ -116,12 +116,13 @@ def of(summary: Summary) -> Answer:
     else:
         title, sections = _title(sweep), _of_variants(summary, sweep, rated, variants)
     if decision.capacity:
-        sections = _of_capacity(summary, decision, sections, rated)
+        sections = _of_capacity(summary, decision, sections)
     shown = [scene for scene in summary.scenes if any(scene is own for own in shown)]
     # A rough result that the summary does not show must not cast doubt on the others.
     relevant = replace(
         summary, scenes=[scene for scene in summary.scenes if not scene.rough or scene in shown]
     )
+    texts = [advice, *(cell for grid, _ in sections for row in grid.rows for cell in row)]
     return Answer(
         title=f"{label}: {title}" if label else title,
         recommendation=advice,
@@ -129,8 +130,8 @@ def of(summary: Summary) -> Answer:
         table=_variant_tables.throughput(sweep.closed, variants),
         at_rate=_variant_tables.at_rate(sweep.stated, rated),
         others=others,
-        sentences=claims,
-        caption=_joined(*_outcomes(summary, shown), *_legend(sweep, scenes), remark),
+        sentences=sentences(sweep),
+        caption=_joined(*_outcomes(summary, shown), *_legend(sweep, scenes, texts), remark),
         conditions=conditions.line(relevant),
         notes=conditions.notes(relevant),
         decision=decision,
@@ -140,7 +141,7 @@ def of(summary: Summary) -> Answer:
 def _title(sweep: Sweep) -> str:
     if sweep.stated:
         return words.workload(sweep.stated)
-    return f"{sweep.title}: capacity" if sweep.is_capacity else sweep.title
+    return f"{sweep.title}: peak throughput" if sweep.is_capacity else sweep.title
 
 
 def _delivery(summary: Summary, main: Sweep) -> Scene | None:
@@ -174,24 +175,19 @@ def _of_variants(
     cores = _cores.with_latency(summary.manifest, [*filter(None, [sweep.closed]), *sweep.rates])
     hops = _inner_hops(sweep, variants)
     return [
-        Section(_variant_tables.added_at_rate(sweep.judged, rated), _joined(mark, hops)),
+        Section(_variant_tables.added_at_rate(sweep.stated, rated), _joined(mark, hops)),
         Section(full, cores),
     ]
 
 
-def _of_capacity(
-    summary: Summary, decision: Decision, usual: list[Section], rated: Sequence[str]
-) -> list[Section]:
-    """Lead with each variant's capacity and the p99 at each rate, in place of the stated rate."""
-    sweep, search = decision._evidence.sweep, decision._evidence.search
-    remark = _joined(_capacities.remark(search), _inner_hops(sweep, sweep.variants))
-    sections = [Section(_capacities.table(search), remark), Section(_capacities.p99_by_rate(sweep))]
+def _of_capacity(summary: Summary, decision: Decision, usual: list[Section]) -> list[Section]:
+    """Show each variant's capacity in place of the stated rate."""
+    sweep, table = decision._evidence.sweep, _capacities.table(decision)
+    remark = _joined(_capacities.remark(sweep), _inner_hops(sweep, sweep.variants))
     if not summary.manifest["scenario"].get("ladder") or len(usual) > 2:
-        return [*sections, *usual[1:]]
+        return [Section(table, remark), *usual[1:]]
     # Next to a capacity, the throughput at one concurrency would only be a second answer.
-    costs = _variant_tables.added_at_rate(sweep.judged, rated)
-    cores = _cores.with_latency(summary.manifest, sweep.rates)
-    return [*sections, Section(costs, _joined(_sustained_load.legend(sweep.stated), cores))]
+    return [Section(table, _joined(remark, _cores.with_latency(summary.manifest, sweep.rates)))]
 
 
 def _joined(*sentences: str) -> str:
@@ -207,13 +203,13 @@ def _inner_hops(sweep: Sweep, variants: Sequence[str]) -> str:
     return f"Plaintext from gateway to broker: {'; '.join(names)}."
 
 
-def _legend(sweep: Sweep, closed: Sequence[Scene]) -> Iterator[str]:
+def _legend(sweep: Sweep, closed: Sequence[Scene], texts: Sequence[str]) -> Iterator[str]:
     """Explain the tables, which show the main workload and the `closed` results."""
     if sweep.has_targets:
         yield from sentences(sweep)
         return
     scenes = list(filter(None, (sweep.stated, sweep.closed)))
-    if any(found.ratio.generations > 1 for scene in scenes for found in scene.comparisons):
+    if any("±" in text for text in texts):
         yield "± is the 95 % interval."
     if closed[1:] and (control := _added_costs.of(scenes[0], st.TWIN_1, st.SERVER_CPU)):
         yield f"Two identical servers differed by {_added_costs.text(control, '')} µs."

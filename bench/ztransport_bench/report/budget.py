@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import math
 
-from ztransport_bench.analysis import _points, decision
-from ztransport_bench.analysis._points import MEETS, MISSES, UNSURE, Point
-from ztransport_bench.analysis._reasons import FAILED, OVERLOADED
+from ztransport_bench.analysis._reasons import FAILED, MEETS, MISSES, OVERLOADED, UNSURE
+from ztransport_bench.analysis.decision import Point, decide
 from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.analysis.sweep import main_sweep
 from ztransport_bench.report import _capacities, _recommendation, words
 from ztransport_bench.report.words import Grid
 
@@ -27,33 +25,32 @@ __all__ = [
 
 def at_rate(summary: Summary, rate: float) -> list[Point]:
     """Interpolate each variant's figures at a rate; empty outside the measured rates."""
-    return _points.at_rate(summary, main_sweep(summary), rate)
+    evidence = decide(summary, rate)._evidence
+    return list(evidence.points.values()) if rate and evidence.is_offered else []
 
 
 def recommendation(summary: Summary, rate: float | None = None, p99_s: float | None = None) -> str:
     """Recommend a variant for a rate and p99 budget; by default those of the run."""
-    return _recommendation.text(summary, decision.decide(summary, rate, p99_s))
+    return _recommendation.text(summary, decide(summary, rate, p99_s))
 
 
 def advice(summary: Summary, rate: float, p99_ms: float) -> str:
     """Format the recommendation for a rate, followed by all variants' figures at that rate."""
-    decided = decision.decide(summary, rate, p99_ms / 1e3)
-    found = decided._evidence
-    statuses = decision.judged(found.points, p99_ms / 1e3)
+    decided = decide(summary, rate, p99_ms / 1e3)
     rows = [
         [
-            words.way(one.variant),
-            *map(words.duration, (one.p50_us, one.p99_us, one.p99_high_us)),
-            "unknown" if math.isnan(one.server_cores) else f"{one.server_cores:.2f}",
-            words.reason(_points.reason(one, MISSES)) if one.fault else statuses[one.variant],
+            words.way(name),
+            *map(words.duration, (point.p50_us, point.p99_us, point.p99_high_us)),
+            "unknown" if math.isnan(point.server_cores) else f"{point.server_cores:.2f}",
+            decided._evidence.statuses[name],
         ]
-        for one in found.points
+        for name, point in decided._evidence.points.items()
     ]
     headers = [f"at {rate:,.0f} messages/s", "p50", "p99", "up to", "server cores", "budget"]
     parts = [words.wrapped(_recommendation.text(summary, decided))]
     if rows:
         parts.append(words.aligned(words.narrowed(Grid(headers, rows), ["server cores"])))
-    if len(found.sweep.rates) > 1:
-        remark = words.wrapped(_capacities.remark(found.search))
-        parts.append([*words.aligned(_capacities.table(found.search)), *remark])
+    if (overall := decide(summary, budget_s=p99_ms / 1e3)).capacity:
+        remark = words.wrapped(_capacities.remark(overall._evidence.sweep))
+        parts.append([*words.aligned(_capacities.table(overall)), *remark])
     return "\n\n".join("\n".join(lines) for lines in parts)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from statistics import median_low
 from typing import Any
 
 import matplotlib as mpl
+import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.patches import Patch
@@ -37,7 +39,8 @@ WIDTH_INCHES, ROW_INCHES, PLOT_INCHES = 4.6, 0.42, 2.7
 BAR_INCHES, HEADING_BARS, HEADING_CHARACTERS_MAX = 0.19, 2.1, 54
 SHARES = {share: name for name, share in metrics.SHARES.items()}
 MARKS = "Vertical lines are 95 % intervals. A ring marks overload, and a star sustained load."
-SPREAD, MARGIN = 0.3, 1.3
+STEPS = "Points beyond the shared rates show the p99 that three of four short windows met."
+SPREAD, MARGIN, STAIRCASE_GROUPS = 0.3, 1.3, 3
 OUTLIER_FACTOR = 10
 """A latency axis ends at this multiple of the variants' typical worst value."""
 INK, GRID = "#777777", "#88888840"
@@ -107,17 +110,11 @@ def overview(summary: Summary) -> Figure | None:
     sweep = main_sweep(summary)
     scenes = closed_scenes(summary, sweep)
     variants = sweep.columns if len(scenes) > 1 else sweep.variants
-    groups = [
-        (scene, own)
-        for scene in scenes
-        if (
-            own := [
-                one
-                for name in variants
-                if (one := scene.between(name, scene.baseline, st.THROUGHPUT))
-            ]
-        )
-    ]
+    groups = []
+    for scene in scenes:
+        changes = (scene.between(name, scene.baseline, st.THROUGHPUT) for name in variants)
+        if known := list(filter(None, changes)):
+            groups.append((scene, known))
     if not groups:
         return None
     bars = sum(HEADING_BARS + len(own) + 0.5 for _, own in groups)
@@ -164,7 +161,8 @@ def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comp
 
 def percentiles(sweep: Sweep) -> Figure:
     """Plot each variant's latency by percentile, at the rate that the summary states."""
-    rows = [one for one in (sweep.stated.costs if sweep.stated else ()) if one.variant not in TWINS]
+    rows = sweep.stated.costs if sweep.stated else []
+    rows = [costs for costs in rows if costs.variant not in TWINS and not costs.is_overloaded]
     # The variants stand side by side, so that their intervals do not cover each other.
     curves = {
         costs.variant: [
@@ -234,15 +232,13 @@ def _bars(
 
 def _capacity(decision: Decision) -> Figure | None:
     """Plot each variant's share of the baseline's capacity; None unless a staircase found some."""
-    search, bars = decision._evidence.search, []
+    sweep, bars = decision._evidence.sweep, []
     for name, own in reversed(dict(decision.capacity).items()):
-        if search.steps and (share := own.share):
+        if sweep._steps and (share := own.share):
             found = Estimate(share, own.share_low or share, own.share_high or share, 0)
             bars.append((name, found.scaled(100), _capacities.share(own)))
-    label = (
-        f"% of {words.shortened(words.way(search.baseline), 16)}'s capacity, with 95 % intervals"
-    )
-    return _draw_bars(bars, label) if bars else None
+    baseline = words.shortened(words.way(sweep._baseline), 16)
+    return _draw_bars(bars, f"% of {baseline}'s capacity, with 95 % intervals") if bars else None
 
 
 def _draw_bars(known: Sequence[tuple[str, Estimate, str]], label: str) -> Figure:
@@ -281,24 +277,32 @@ def cpu_per_call(scene: Scene) -> Figure:
 def latency(sweep: Sweep, share: float = 0.99) -> Figure:
     """A percentile of the response time against the offered rate; at a single rate as bars.
 
-    The p99 is that of all requests, and comes with the sweep's budget and its sustained loads.
+    The p99 is that of all requests, and comes with the budget, staircase and sustained loads.
     """
+    percentile = partial(_percentile, share=share)
     if len(sweep.rates) == 1:
         label = f"p{100 * share:g} latency in µs at {sweep.rates[0].rate:,.0f} messages/s"
-        return _bars(
-            sweep.rates[0],
-            lambda costs: _percentile(costs, share),
-            words.supported_duration,
-            label,
-        )
+        return _bars(sweep.rates[0], percentile, words.supported_duration, label)
     with mpl.rc_context(STYLE):
         is_tail = SHARES.get(share) == st.P99
-        curves = _by_rate(sweep, _tail if is_tail else lambda costs: _percentile(costs, share))
+        curves = _by_rate(sweep, _tail if is_tail else percentile)
+        if is_tail:
+            curves = {name: [*curves[name], *_staircase(sweep, name)] for name in curves}
         figure, panel = _against_rate(sweep, curves)
         _latency_axis(panel, curves, f"p{100 * share:g} latency")
         if is_tail and panel.lines:
             _draw_verdict(panel, sweep, style.distinct_colours(curves))
     return figure
+
+
+def _staircase(sweep: Sweep, variant: str) -> Iterator[tuple[float, Estimate, bool]]:
+    """Continue a curve with the staircase: its windows in groups of similar rates."""
+    steps = (step for step in sweep._steps if step.variant == variant)
+    windows = sorted((step.rate, step.p99_us) for step in steps if step.p99_us)
+    for group in filter(len, np.array_split(np.array(windows), STAIRCASE_GROUPS)):
+        rate, us = float(np.median(group[:, 0])), float(np.quantile(group[:, 1], 0.75))
+        if all(rate > (scene.rate or 0) for scene in sweep.rates):
+            yield rate, Estimate(us, us, us, 0), False
 
 
 def _tail(costs: Costs) -> Estimate | None:
@@ -318,10 +322,11 @@ def _draw_verdict(panel: Axes, sweep: Sweep, colours: Mapping[str, str]) -> None
         label = f"budget: {words.duration(us)}"
         place = panel.get_yaxis_transform()
         panel.text(0.01, us, label, transform=place, ha="left", va="bottom", fontsize=9)
-    for variant, colour in colours.items():
-        for rate, tail in (one for one in sweep._sustained(variant) if one[1].p99_us):
-            heights.append(tail.p99_us or 0)
-            panel.plot(rate, heights[-1], "*", ms=13, color=colour, mec=INK, mew=0.5)
+    for scene in (*sweep.rates, *sweep._checks):
+        for costs in scene.costs:
+            if costs.unbroken and costs.unbroken.p99_us and (colour := colours.get(costs.variant)):
+                heights.append(costs.unbroken.p99_us)
+                panel.plot(scene.rate or 0, heights[-1], "*", ms=13, color=colour, mec=INK, mew=0.5)
     low, high = panel.get_ylim()
     _latency_range(panel, min([low * MARGIN, *heights]), max([high / MARGIN, *heights]))
 
@@ -351,7 +356,7 @@ def svg(figure: Figure, name: str, described: str) -> str:
 def _by_rate(sweep: Sweep, value: Callable[[Costs], Estimate | None]) -> Curves:
     return {
         variant: [
-            (scene.rate or 0, y, sweep.falls_behind(costs, scene.rate or 0))
+            (scene.rate or 0, y, costs.is_overloaded)
             for scene in sweep.rates
             if (costs := scene.of(variant)) and (y := value(costs))
         ]
@@ -364,8 +369,8 @@ def _against_rate(sweep: Sweep, curves: Curves) -> tuple[Figure, Axes]:
     figure, panel = _curves(curves)
     if panel.lines:
         panel.set_xscale("log")
-        rates = {scene.rate or 0 for scene in (*sweep.rates, *sweep._checks)}
-        panel.xaxis.set_major_locator(FixedLocator(sorted(rates)))
+        offered = FixedLocator([scene.rate or 0 for scene in sweep.rates])
+        panel.xaxis.set_major_locator(LogLocator(subs=(1, 2, 5)) if sweep._steps else offered)
         panel.xaxis.set_minor_locator(NullLocator())
         panel.xaxis.set_major_formatter(EngFormatter(sep=""))
     panel.set_xlabel(f"offered {sweep.noun}/s")

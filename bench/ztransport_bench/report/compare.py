@@ -18,6 +18,11 @@ from ztransport_bench.report.words import Grid
 
 __all__ = ["Change", "RunComparison", "of"]
 
+NO_ECHO = (
+    "The runs share no reference at the offered rate, so compare cannot tell how much of a change "
+    "there is drift: measure both again, with the same settings."
+)
+
 
 @dataclass(frozen=True, slots=True)
 class RunComparison:
@@ -79,6 +84,8 @@ class RunComparison:
                 f"{len(self.doubts)} of the figures may be worse, but the correction for drift or "
                 "chance can explain that: measure again."
             )
+        if any(change._uncorrected for change in (*self.doubts, *self.regressions)):
+            parts.append(NO_ECHO)
         if any(one.allowance for one in self.changes):
             parts.append(
                 "Some throughputs were measured at different concurrencies, which is no change in "
@@ -109,7 +116,7 @@ class RunComparison:
         return "\n".join([*lines, "", *words.wrapped(self.verdict)])
 
     def _repr_html_(self) -> str:
-        return f"<pre>{html.escape(str(self))}</pre>"
+        return f'<pre style="font-family: monospace">{html.escape(str(self))}</pre>'
 
 
 def of(
@@ -146,10 +153,10 @@ def _name(run: Run) -> str:
     return ", ".join(filter(None, (run.manifest.get("label"), str(run.path), commit)))
 
 
-def _drift(speed: float | None) -> str:
-    if speed is None:
+def _drift(speeds: dict[str, float]) -> str:
+    if not speeds:
         return "The reference has no valid windows, so B vs A includes the drift of the machine."
-    change = words.signed(speed)
+    change = " and ".join(f"{words.signed(speeds[load])} in {load} loop" for load in speeds)
     return f"The reference changed by {change}. That is the machine's drift; B vs A is without it."
 
 

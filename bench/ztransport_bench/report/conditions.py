@@ -10,13 +10,11 @@ from ztransport_bench.analysis import coverage, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.analysis.sweep import main_sweep
 from ztransport_bench.report import words
 
 __all__ = ["caveats", "command", "is_emulated", "line", "notes", "processor"]
 
 CIPHERS = {"TLS_AES_128_GCM_SHA256": "AES-GCM", "TLS_CHACHA20_POLY1305_SHA256": "ChaCha20"}
-DISTURBED_SHARE_MAX = 0.1
 FILLER = re.compile(r"\((?:R|TM)\)| CPU\b| @.*| \d+-Core.*| Processor\b")
 
 
@@ -30,7 +28,7 @@ def line(summary: Summary) -> str:
         f"CPU quota {min(quotas):g}" if quotas else "no CPU quota",
         " + ".join(dict.fromkeys(map(processor, machines))),
         CIPHERS.get((manifest["negotiated"] or {}).get("cipher_suite", "")),
-        _load(summary),
+        coverage._machine(summary),
     ]
     text = ", ".join(filter(None, parts))
     return f"{text[0].upper()}{text[1:]}."
@@ -140,25 +138,6 @@ def _quota(machine: Record) -> float | None:
     return machine.get("cpu_quota") or (int(quota) / int(period) if quota.isdecimal() else None)
 
 
-def _load(summary: Summary) -> str:
-    if summary.throttled and _disturbed_share(summary) <= DISTURBED_SHARE_MAX:
-        return "throttled"
-    return "busy machine" if _is_busy(summary) else "quiet machine"
-
-
-def _disturbed_share(summary: Summary) -> float:
-    return (summary.disturbed - summary.throttled) / max(1, summary.windows)
-
-
-def _is_busy(summary: Summary) -> bool:
-    """Whether other work disturbed many windows, or the main result."""
-    main = main_sweep(summary)
-    # A ladder repeats no window, so a single disturbed one makes a rate rough.
-    scenes = () if summary.manifest["scenario"].get("ladder") else (main.stated, main.closed)
-    is_rough = any(scene.rough for scene in scenes if scene)
-    return is_rough or _disturbed_share(summary) > DISTURBED_SHARE_MAX
-
-
 def _of_machines(manifest: Record) -> Iterator[str]:
     machines = _machines(manifest)
     if is_emulated(manifest):
@@ -208,7 +187,7 @@ def _of_length(summary: Summary) -> Iterator[str]:
 def _of_blocks(summary: Summary) -> Iterator[str]:
     rows = [costs for scene in summary.scenes for costs in scene.costs]
     rough = [words.title(scene) for scene in summary.scenes if scene.rough]
-    if rough and _is_busy(summary):
+    if rough and coverage._machine(summary) != coverage._QUIET:
         yield "Rough: the machine was busy, so disturbed windows are used too. See bench doctor."
     elif rough:
         yield f"Rough, from a disturbed window: {'; '.join(rough)}."

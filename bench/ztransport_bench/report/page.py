@@ -67,6 +67,9 @@ def build(run: Run, summary: Summary) -> Path:
 def render(run: Run, summary: Summary) -> str:
     """Render a run's HTML report as a string."""
     found = answer.of(summary)
+    tables, evidence = list(found.sections), found.decision._evidence
+    if len(evidence.sweep.rates) > 1 and not found.decision.capacity:
+        tables.append(answer.Section(_capacities.p99_by_rate(evidence)))
     return _filled(
         "page",
         title=found.title,
@@ -74,11 +77,7 @@ def render(run: Run, summary: Summary) -> str:
         notes=[*filter(None, [run.cut]), *found.notes],
         uncompared=[text for text in found.sentences if text == _comparison_sentences.UNCOMPARED],
         charts=list(_charts(summary, found.decision)),
-        tables=[
-            answer.Section(part, text)
-            for grid, text in _tables(summary, found)
-            for part in _split(grid)
-        ],
+        tables=[answer.Section(part, text) for grid, text in tables for part in _split(grid)],
         topologies=_topologies(summary),
         grpc=_grpc(summary),
         sections=[_section(summary, scene) for scene in summary.scenes],
@@ -150,20 +149,13 @@ def _charts(summary: Summary, decision: Decision) -> Iterator[Chart]:
     drawn = {CAPACITY: charts._capacity(decision)} | drawn
     remarks = {
         THROUGHPUT: _cores.sentences(summary.manifest, closed_scenes(summary, sweep)),
-        TAIL: charts.MARKS,
+        TAIL: f"{charts.MARKS} {charts.STEPS}" if sweep._steps else charts.MARKS,
         CAPACITY: _capacities.STAIRCASE,
     }
     for number, (caption, figure) in enumerate(drawn.items()):
         if figure and figure.axes[0].has_data():
             svg = charts.svg(figure, f"chart{number}", caption)
             yield Chart(svg, caption, remarks.get(caption, ""))
-
-
-def _tables(summary: Summary, found: answer.Answer) -> list[answer.Section]:
-    """Return the summary's tables, and the p99 at each rate if there are several."""
-    sweep = answer.main_sweep(summary)
-    is_missing = len(sweep.rates) > 1 and not found.decision.capacity
-    return [*found.sections, *[answer.Section(_capacities.p99_by_rate(sweep))] * is_missing]
 
 
 def _topologies(summary: Summary) -> dict[str, list[Hop]]:

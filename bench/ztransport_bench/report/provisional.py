@@ -7,7 +7,7 @@ from dataclasses import replace
 from ztransport_bench.analysis import intervals, metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run
-from ztransport_bench.report import _added_costs, _cores, _workload_tables, answer, words
+from ztransport_bench.report import _cores, _workload_tables, answer, words
 
 __all__ = ["text"]
 
@@ -28,10 +28,11 @@ def text(run: Run) -> str:
     sweep = answer.main_sweep(summary)
     if not (closed := [scene for scene in summary.scenes if scene.rate is None]):
         return f"{TITLE}\n{answer.of(summary).table_text()}"
-    names, lines = sweep.columns, [f"{TITLE} (± is the 95 % interval)"]
-    if sweep.stated:
-        lines += [*answer._fitted(_at_rate(sweep.stated, names)), ""]
-    lines += answer._fitted(_throughputs(closed, names))
+    lines = [f"{TITLE} (± is the 95 % interval)"]
+    asked = scenario.get("rates_asked")
+    if sweep.stated and (not asked or sweep.stated.rate in asked):
+        lines += [*answer._fitted(_workload_tables.latency(sweep)), ""]
+    lines += answer._fitted(_workload_tables.throughput(closed, sweep))
     return "\n".join([*lines, *words.wrapped(_cores.sentences(run.manifest, closed))])
 
 
@@ -45,27 +46,3 @@ def _as_samples(windows: list[Record]) -> list[Record]:
         return windows
     numbers = {key: number for number, key in enumerate(map(metrics.round_of, windows))}
     return [window | {"generation": numbers[metrics.round_of(window)]} for window in windows]
-
-
-def _at_rate(scene: st.Scene, names: list[str]) -> words.Grid:
-    rows = [
-        [
-            f"{_added_costs.TITLES[metric]}, µs",
-            *(_added_costs.cell(scene, name, metric) for name in names),
-        ]
-        for metric in (st.SERVER_CPU, st.P50)
-    ]
-    title = f"at {scene.rate or 0:,.0f} requests/s"
-    return words.Grid([title, *map(words.heading, names)], rows)
-
-
-def _throughputs(scenes: list[st.Scene], names: list[str]) -> words.Grid:
-    rows = [[_workload_tables._row(own), *(_cell(own, name) for name in names)] for own in scenes]
-    return words.Grid(["requests/s", *map(words.heading, names)], rows)
-
-
-def _cell(scene: st.Scene, variant: str) -> str:
-    if found := scene.between(variant, scene.baseline, st.THROUGHPUT):
-        return words.with_reach(found.ratio)
-    costs = scene.of(variant)
-    return words.supported(costs.throughput if costs else None)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from ztransport.cli._terminal import printable
+from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import grpc_scene
 from ztransport_bench.report import (
+    _capacities,
     _comparison_sentences,
     _cores,
     _variant_tables,
@@ -30,15 +32,15 @@ def tables(summary: Summary) -> str:
 def details(summary: Summary) -> str:
     """Format the `--verbose` report: the caveats, and two tables for each workload and load."""
     parts = [MEASURED_AS, *(f"Note: {line}" for line in conditions.caveats(summary))]
+    if (decision := decide(summary)).capacity:
+        sweep = decision._evidence.sweep
+        parts += ["", grid_text(_capacities.p99_by_rate(decision._evidence))]
+        if sweep.stated:
+            parts += ["", grid_text(_variant_tables.added_at_rate(sweep.stated, sweep.variants))]
     if grpc := grpc_scene(summary):
-        parts += [
-            "",
-            printable(words.marked(grpc.title, grpc)),
-            grid_text(_variant_tables.grpc(grpc)),
-        ]
-        parts += filter(
-            None, [_comparison_sentences.of_grpc(grpc), _cores.sentences(summary.manifest, [grpc])]
-        )
+        title, cores = words.marked(grpc.title, grpc), _cores.sentences(summary.manifest, [grpc])
+        parts += ["", printable(title), grid_text(_variant_tables.grpc(grpc))]
+        parts += filter(None, [_comparison_sentences.of_grpc(grpc), cores])
     for scene in summary.scenes:
         title = printable(words.marked(words.title(scene), scene))
         parts += ["", title, grid_text(_variant_tables.costs(scene))]

@@ -194,10 +194,8 @@ def marked(text: str, *scenes: Scene) -> str:
 
 def state(costs: Costs) -> str:
     """Name a variant's overload or saturation at an offered rate; empty if there is none."""
-    if costs.is_overloaded:
-        return "overloaded"
-    if costs.server_is_saturated:
-        return "saturated"
+    if costs.state != _reasons.CARRIED:
+        return costs.state
     return "load generator saturated" if costs.generator_is_saturated else ""
 
 
@@ -211,6 +209,8 @@ def reason(found: _reasons.Reason | None) -> str:
     if cause == _reasons.REACHED:
         loop = (f" with {held:,} in flight" if held else " in closed loop" for held in figures[1:])
         return f"{cause} {count(figures[0])}/s{''.join(loop)}"
+    if cause == _reasons.CAPACITY:
+        return f"{cause} of {count(figures[0])}/s"
     if cause == _reasons.FEW_SAMPLES:
         return f"{cause}: raise --seconds"
     return f"{cause} {' to '.join(map(duration, figures))}".strip()

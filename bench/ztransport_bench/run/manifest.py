@@ -136,6 +136,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "throughput_only": list(profile.throughput_only),
         "rates_asked": list(profile.rates),
         **({"ladder": True, "staircase_budget_s": profile.p99_s} if profile.is_ladder else {}),
+        **({"staircase_fit": True} if profile.is_ladder else {}),
         "emulated_rtt_s": profile.rtt_s,
         "placement": placement,
         **{name: {} for name in MEASURED},
