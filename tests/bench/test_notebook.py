@@ -35,7 +35,8 @@ def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_l
     assert "B: ../results/old" in text
     assert "at 15,000 messages/s" in text
     assert "was within 300 µs in windows of" in " ".join(text.split())
-    assert sum("image/svg+xml" in one.get("data", {}) for one in outputs) == 5
+    assert sum("image/png" in one.get("data", {}) for one in outputs) == 2
+    assert any("<table" in one.get("data", {}).get("text/html", "") for one in outputs)
 
 
 def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_path):
@@ -44,16 +45,14 @@ def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_pa
     notebook = nbformat.read(NOTEBOOK, as_version=4)
     place = {"metadata": {"path": str(tmp_path / "notebooks")}}
     NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
-    (advice,) = (cell for cell in notebook.cells if "budget.advice" in cell.source)
+    (advice,) = (cell for cell in notebook.cells if ".advice(" in cell.source)
     summary = load(latest(tmp_path / "bench/records")).summary()
     expected = advice_for(summary, main_sweep(summary).stated.rate, 10)
     assert "".join(one["text"] for one in advice.outputs) == f"{expected}\n"
 
 
-@pytest.mark.parametrize(("kind", "charts"), [("grpc", 3), ("target", 0)])
-def test_the_notebook_draws_the_applicable_charts_for_grpc_and_external_server_runs(
-    kind, charts, tmp_path
-):
+@pytest.mark.parametrize("kind", ["grpc", "target"])
+def test_the_notebook_draws_its_charts_for_grpc_and_external_server_runs(kind, tmp_path):
     short = {"blocks": 1, "seconds": 0.2, "rate": 200, "directory": tmp_path / "results/new"}
     with sync.open_node("127.0.0.1:0", cluster="shop", node_id="server", tls=None) as node:
         node.handle("echo", lambda message: message.payload)
@@ -68,4 +67,4 @@ def test_the_notebook_draws_the_applicable_charts_for_grpc_and_external_server_r
     NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
     outputs = [one for cell in notebook.cells for one in cell.get("outputs", [])]
     assert str(answer(runs)) in "".join(one.get("text", "") for one in outputs)
-    assert sum("image/svg+xml" in one.get("data", {}) for one in outputs) == charts
+    assert sum("image/png" in one.get("data", {}) for one in outputs) == 2
