@@ -294,3 +294,12 @@ def test_a_handler_that_fails_under_both_event_loops_shows_both_errors():
     both = r"(?s)under trio: RuntimeError.*under asyncio: KeyError: 'grand_total'"
     with pytest.raises(HandlerError, match=both):
         ztransport_bench.measure(pattern="cluster", handler="mine:lacks_a_field", **SHORT)
+
+
+@pytest.mark.parametrize(
+    ("table", "key"), [("metadata", "tls_ca_file"), ("target.shop.metadata", "ca")]
+)
+def test_a_security_setting_below_a_table_of_metadata_is_refused(table, key, tmp_path):
+    (tmp_path / "work.toml").write_text(f'[{table}]\n{key} = "ca.pem"\n')
+    with pytest.raises(BenchError, match=f"{key} has no effect below"):
+        settings.read(tmp_path / "work.toml")

@@ -147,6 +147,7 @@ def read(path: Path) -> Settings:
     """The settings of a TOML file, whose paths are relative to it. Raises BenchError."""
     try:
         table = formats.read_toml(path, "name a TOML file with the options of bench run")
+        _check_metadata_tables(table)
         settings = Settings().changed(table)
         settings = settings.changed({"target": targets.anchored(settings.target, path.parent)})
     except zt.ConfigurationError as error:
@@ -156,6 +157,19 @@ def read(path: Path) -> Settings:
     given = {name: getattr(settings, name) for name in PATHS}
     files = {name: path.parent / Path(str(one)).expanduser() for name, one in given.items() if one}
     return dataclasses.replace(settings.changed(files), base=path.parent)
+
+
+def _check_metadata_tables(table: Mapping[str, Any], *, is_target: bool = False) -> None:
+    """Refuse a security setting below a heading such as ``[metadata]``, where it has no effect."""
+    names = {"tls_ca_file", "tls_cert", "tls_key"}
+    if is_target:  # `key` is ordinary metadata, and a `cert` without it is refused.
+        names |= {"ca", "cert", "server_name", "token_file"}
+    for heading, entries in table.items():
+        if isinstance(entries, dict):
+            _check_metadata_tables(entries, is_target=is_target or heading == "target")
+            for key in entries if heading.replace("-", "_") in targets.TABLES else ():
+                if key.replace("-", "_") in names:
+                    raise BenchError(f"{key} has no effect below [{heading}]: move it above that")
 
 
 def profile_of(settings: Settings) -> Profile:
