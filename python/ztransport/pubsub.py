@@ -80,7 +80,9 @@ async def publish(
     """
     metadata = {} if key is None and partition is None else _route(key, partition)
     metadata["topic"] = topic.encode() if type(topic) is str else encoded(topic)
-    lanes = getattr(peer, "_lanes", "") if type(peer) is zt.Peer else None
+    kind = type(peer)
+    is_standard = kind is zt.Peer and kind.request is Publish.request
+    lanes = getattr(peer, "_lanes", "") if is_standard else None
     if type(lanes) is Lanes:
         call: Publish | None = Publish(peer, lanes, _number(metadata), timeout)
     elif lanes and lanes == peer._local_address:  # type: ignore[union-attr]
@@ -103,7 +105,9 @@ async def publish(
                     deadline = math.inf if timeout is None else now() + timeout - spent
                 # An attempt with too little time would time out, and leave the outcome unknown.
                 is_safe = isinstance(error, zt.Error) and error.retry_safe
-                if not is_safe or now() + 2 * pause > deadline or await peer._closes_within(pause):
+                if not is_safe or now() + 2 * pause > deadline:
+                    raise
+                if await (call or peer)._closes_within(pause):
                     raise
             left = None if timeout is None else max(0.0, deadline - now())
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
@@ -117,7 +121,9 @@ def _begin(peer: zt.Peer | zt.Group, number: int, timeout: float | None) -> Publ
     if type(peer) is zt.Group:
         peer._expect_upstream_errors(may_be_from_broker)
         return through_group(peer, number, timeout)
-    return through_peer(peer, number, timeout) if type(peer) is zt.Peer else None
+    if type(peer) is zt.Peer and zt.Peer.request is Publish.request:
+        return through_peer(peer, number, timeout)
+    return None
 
 
 def _number(route: dict[str, bytes]) -> int:

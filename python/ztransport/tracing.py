@@ -79,10 +79,12 @@ def instrument(tracer_provider: TracerProvider | None = None) -> None:
 
 
 def _instrument(tracer: Tracer) -> None:
-    for owner, calls in ((Peer, CALLS), (Group, _GROUP_CALLS)):
+    for owner, calls, publish in ((Peer, CALLS, Publish), (Group, _GROUP_CALLS, GroupPublish)):
+        is_standard = owner.request is publish.request
         for name, kind in calls.items():
             _replace(owner, name, _calling(getattr(owner, name), tracer, kind))
-    for publish in (Publish, GroupPublish):
+        if is_standard:
+            _replace(publish, "request", owner.request)
         _replace(publish, "attempt", _publishing(publish.attempt, tracer))
     _replace(Peer, "open_stream", _opening(Peer.open_stream, tracer))
     for name in ("_handle", "_handle_prefix", "_handle_stream", "_handle_stream_prefix"):

@@ -2,8 +2,9 @@
 
 import itertools
 import weakref
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 import trio
@@ -13,7 +14,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
-from ztransport._lanes import wire
+from ztransport._lanes import groups, wire
 from ztransport.gateway import Brokers
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
@@ -186,14 +187,14 @@ async def test_closing_the_node_ends_the_held_calls(kind):
 
 @pytest.mark.slow
 async def test_new_calls_leave_a_frozen_gateway_of_a_group(monkeypatch):
-    monkeypatch.setattr("ztransport._lanes.groups._SILENCE_SECONDS", 0.01)
+    monkeypatch.setattr(groups, "_SILENCE_SECONDS", 3_600)
     async with deployed("group") as (group, site):
         site.link.stall()
         async with burst(group, 1, partition=1, timeout=None):
             await until(lambda: running(*site.gateways))
             (frozen := site.fronts[running(site.gateways[1])]).stall()
             site.link.restore()
-            await trio.sleep(0.02)
+            await trio.sleep(0.02 + 2 * groups._lanes[group].by_broker[1].round_trip)
             assert await publish(group, "jobs", b"", partition=1) == 1
             frozen.restore()
 
@@ -262,3 +263,66 @@ async def test_lanes_cost_one_request_and_keep_no_peer_alive():
             assert (counted.sent.requests.messages, counted.received.faults.messages) == (6, 0)
             del peer
             assert reference() is None
+
+
+async def test_an_unreachable_broker_behind_a_second_gateway_delays_no_other():
+    async with (
+        deployed("peer") as (_, site),
+        roles.gateway(site.gateways[0].node.address, partitions=2, **SETTINGS) as front,
+        roles.client(front.node.address) as peer,
+    ):
+        site.link.cut()
+        await until(lambda: site.gateways[0].brokers.away)
+        async with burst(peer, 1, partition=1, timeout=None) as offsets:
+            await until(lambda: peer.statistics().received.faults.messages)
+            assert await publish(peer, "jobs", b"") == 0
+            site.link.restore()
+    assert offsets == [0]
+
+
+@both_kinds
+async def test_a_drain_does_not_wait_for_an_unreachable_broker(kind):
+    async with deployed(kind) as (server, site):
+        site.link.cut()
+        await until(lambda: all(one.brokers.away for one in site.gateways))
+        async with burst(server, 999, partition=1, timeout=None) as errors:
+            await until(lambda: site.node.statistics().received.faults.messages)
+            assert await site.node.drain(20)
+    assert all(one.retry_safe and "lane" not in str(one) for one in errors)
+    assert not any(isinstance(one, zt.DeadlineExceeded) for one in errors)
+
+
+@both_kinds
+async def test_a_replaced_request_method_gets_each_message(kind):
+    async with deployed(kind) as (server, _):
+        for offset in range(2):
+            with mock.patch.object(type(server), "request", return_value=bytes([7])):
+                assert await publish(server, "jobs", b"") == 7
+            assert await publish(server, "jobs", b"") == offset
+
+
+@both_kinds
+async def test_a_first_call_without_time_is_a_plain_request(kind):
+    async with deployed(kind) as (server, site):
+        with pytest.raises(TypeError):
+            await publish(server, "jobs", b"", timeout="1")
+        before = site.node.statistics().sent.requests.messages
+        with suppress(zt.DeadlineExceeded):
+            await publish(server, "jobs", b"", timeout=0)
+        assert site.node.statistics().sent.requests.messages > before
+
+
+def test_calls_in_an_outage_time_out_together_under_a_mock_clock():
+    async def main():
+        async with deployed("peer") as (peer, site):
+            site.link.cut()
+            await until(lambda: site.gateways[0].brokers.away)
+            began = trio.current_time()
+            async with burst(peer, 1, partition=1, timeout=5):
+                await until(lambda: peer.statistics().received.faults.messages >= 2)
+                async with burst(peer, 9, partition=1, timeout=5) as errors:
+                    clock.autojump_threshold = 0.005
+            assert trio.current_time() - began < 15
+        assert all(isinstance(one, zt.Error) for one in errors)
+
+    trio.run(main, clock=(clock := trio.testing.MockClock(rate=1)))

@@ -57,8 +57,10 @@ class Lanes:
                     raise zt.ShuttingDown(f"the broker at {broker.address} is stopping").passed_on()
                 if used.setdefault(broker, connection) == connection:
                     return message.forward(broker, wire.PLAIN)
-            except (ConnectionError, zt.ShuttingDown, zt.Overloaded):
+            except (ConnectionError, zt.ShuttingDown, zt.Overloaded) as error:
                 del lanes[subject]
+                if isinstance(error, zt.ConnectFailed) and error.text.endswith(wire.UNREACHABLE):
+                    raise zt.ConnectFailed(error.text + wire.CLOSED).passed_on() from None
                 raise
         lanes.pop(subject, None)
         raise zt.NoHandler(f"{subject} is not open: request {wire.OPEN}").passed_on()

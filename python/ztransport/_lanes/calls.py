@@ -6,7 +6,7 @@ import itertools
 import math
 from contextlib import suppress
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from ztransport._backends import base as _loop
 from ztransport._buffers import snapshot
@@ -32,13 +32,15 @@ _serials: Final = itertools.count()
 class Publish(Ticket):
     """A call through a peer. It keeps its place between attempts, until `release`."""
 
-    __slots__ = ("_began", "_lanes", "_needs_timer", "_node", "_server")
+    __slots__ = ("_began", "_lanes", "_needs_timer", "_server")
+
+    request: ClassVar[object] = Peer.request
+    """The method for which an attempt stands. A program that replaces it gets no lanes."""
 
     def __init__(self, server: Any, lanes: Lanes, number: int, timeout: float | None) -> None:
         self._server, self._lanes, self.number = server, lanes, number
         self.serial, self.is_held, self.notifier = next(_serials), False, None
-        self._node: Node | None = None
-        """The node whose drain this attempt holds open."""
+        self._node = None
         if type(timeout) is not float:
             timeout = math.inf if timeout is None else check_seconds("timeout", timeout)
         self._began = monotonic()
@@ -85,7 +87,18 @@ class Publish(Ticket):
             raise
         finally:
             if self._node is not None:
-                self._release_drain()
+                self.release_drain()
+
+    async def _closes_within(self, seconds: float) -> bool:
+        """Pause before a retry. A drain waits neither for this call nor for those behind it."""
+        if self.is_held and self.lane.held[0] is self:
+            for ticket in self.lane.held:
+                ticket.release_drain()
+        return self._has_stopped() or await self._server._closes_within(seconds)
+
+    def _has_stopped(self) -> bool:
+        """Whether the program has ended its calls, so that none is retried."""
+        return (node := self._own_node()) is not None and node._has_stopped_calling
 
     def _left(self) -> float:
         return max(0.0, self.deadline - monotonic())
@@ -104,7 +117,7 @@ class Publish(Ticket):
         try:
             while True:
                 lane = self.lane
-                if monotonic() >= self.deadline:
+                if monotonic() >= self.deadline or (lane.outage and self._has_stopped()):
                     raise self._overdue()
                 if lane.held[0] is not self:
                     await (self._sleep() if self._needs_timer else self._woken())
@@ -136,6 +149,11 @@ class Publish(Ticket):
         is_closed = type(error) is NoHandler and error.retry_safe and wire.PREFIX in error.text
         # The plain subject serves all brokers, and the outage of one must not hold up the others.
         is_outage = _is_outage(error) and not (subject == wire.PLAIN and peer._takes_calls)
+        if error.text.endswith(wire.CLOSED):
+            error.text = error.cause = error.text.removesuffix(wire.CLOSED)
+            error.args = (error.text,)
+        elif error.text.endswith(wire.UNREACHABLE) and peer._takes_calls:
+            is_outage = False  # The lane leads to another gateway, whose other brokers may be up.
         if is_closed or is_outage:
             self.hold()
             lane.subjects.pop(peer, None)
@@ -202,11 +220,6 @@ class Publish(Ticket):
             node._count_handlers(1)
             self._node = node
 
-    def _release_drain(self) -> None:
-        if (node := self._node) is not None and not node._is_closed:
-            node._count_handlers(-1)
-        self._node = None
-
 
 def _is_outage(error: Error) -> bool:
     """Whether a refusal concerns the whole lane. A full topic must not hold up the others."""
@@ -215,10 +228,17 @@ def _is_outage(error: Error) -> bool:
     return error.retry_safe and isinstance(error, ConnectionError | ShuttingDown)
 
 
+def can_wait(timeout: object) -> bool:
+    """Whether a call has time to open a lane. A plain request is sent even without any."""
+    return timeout is None or (isinstance(timeout, int | float) and timeout > 0)
+
+
 def through_peer(peer: Peer, number: int, timeout: float | None) -> Publish | None:
     """Return a call on new lanes, or `None` if the peer must do without."""
     # After a reconnect, a lane must not overtake the calls that have bypassed it.
     if peer.protocol != "zt/1" or (hasattr(peer, "_lanes") and peer._running_requests):
+        return None
+    if not can_wait(timeout):
         return None
     peer._lanes = Lanes()
     return Publish(peer, peer._lanes, number, timeout)

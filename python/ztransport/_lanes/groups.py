@@ -11,7 +11,7 @@ from ztransport._errors import DeadlineExceeded, Error
 from ztransport._group.calls import Call, abandon, ask, begin, frozen
 from ztransport._group.group import Group
 from ztransport._lanes import wire
-from ztransport._lanes.calls import Publish
+from ztransport._lanes.calls import Publish, can_wait
 from ztransport._lanes.queues import Lanes
 from ztransport.config import Limits
 
@@ -26,6 +26,12 @@ _OPEN_SECONDS: Final = 1.0
 _SILENCE_SECONDS: Final = 0.1
 """After this long without a reply, a group's gateway must answer a probe to get more calls."""
 
+_SHORT_SILENCE_SECONDS: Final = 0.01
+_FEW_CALLS: Final = 128
+"""A lane with fewer running calls is in no burst. It allows only the short silence, beyond two
+round trips, because each call that follows them to a frozen gateway has an unknown outcome.
+"""
+
 _POLL_SECONDS: Final = 0.005
 """The interval of checks for the result of that probe, which no event reports."""
 
@@ -38,6 +44,7 @@ class GroupPublish(Publish):
     __slots__ = ("_open_seconds", "_retries", "_timeout")
 
     _server: Group
+    request = Group.request
 
     async def attempt(  # noqa: C901, PLR0915 - the hot path, in one frame
         self, payload: Payload, metadata: Metadata | None, timeout: float | None
@@ -91,7 +98,7 @@ class GroupPublish(Publish):
         finally:
             pool.running -= 1
             if self._node is not None:
-                self._release_drain()
+                self.release_drain()
 
     @property
     def _call(self) -> Call:
@@ -103,7 +110,10 @@ class GroupPublish(Publish):
 
     def _overdue(self) -> Error:
         pool = self._server._pool
-        return self._call.final(pool.no_peer() if pool.balancer.is_empty else super()._overdue())
+        if pool.is_closed:
+            return self._call.final(pool.closed_error())
+        has_no_peer = pool.balancer.is_empty and not self._has_stopped()
+        return self._call.final(pool.no_peer() if has_no_peer else super()._overdue())
 
     async def _send_unordered(self, payload: Payload, metadata: Metadata | None) -> bytes:
         """Try the other gateways with a message that one has refused for a reason of its own."""
@@ -129,7 +139,11 @@ class GroupPublish(Publish):
         return lane.flowing or lane.subjects.get(replica.peer)
 
     def _is_silent(self, now: float) -> bool:
-        return now > self.lane.active_at + _SILENCE_SECONDS
+        lane = self.lane
+        if (silence := now - lane.active_at) < _SHORT_SILENCE_SECONDS:
+            return False
+        is_late = silence > _SHORT_SILENCE_SECONDS + 2 * lane.round_trip
+        return silence > _SILENCE_SECONDS or (is_late and len(lane.running) < _FEW_CALLS)
 
     async def _wait_for_running(self) -> None:
         """Wait for the running calls, or leave them behind if their gateway is frozen."""
@@ -159,8 +173,10 @@ class GroupPublish(Publish):
             replica = await call.next_replica()
             self.lane.replica = self.lane.replica or replica
             return
+        began = monotonic()
         try:
             await self._open_at(pool.usable(replica), min(self._open_seconds, self._left()))
+            self.lane.round_trip = monotonic() - began
         except Error as error:
             error.retry = "not_started"
             self._stop()
@@ -174,14 +190,19 @@ class GroupPublish(Publish):
             pool.probe(replica)
             raise
 
+    def _has_stopped(self) -> bool:
+        return self._server._pool.is_closing or super()._has_stopped()
+
     def _own_node(self) -> Node | None:
         return self._server._pool.node
 
 
 def through_group(group: Group, number: int, timeout: float | None) -> Publish | None:
     """Return a call on the group's lanes, or `None` if it must do without."""
+    if getattr(group.request, "__func__", None) is not GroupPublish.request:
+        return None
     if (lanes := _lanes.get(group)) is None:
-        if group._pool.is_grpc or not group._pool.is_real_time:
+        if group._pool.is_grpc or not group._pool.is_real_time or not can_wait(timeout):
             return None
         lanes = _lanes[group] = Lanes()
     return GroupPublish(group, lanes, number, timeout)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 if TYPE_CHECKING:
+    from ztransport._core.node import Node
     from ztransport._core.peer import Peer
     from ztransport._errors import Error
     from ztransport._group.replica import Replica
@@ -24,7 +25,7 @@ _BATCH_MAX: Final = 1_024
 class Ticket:
     """One call's place in its lane, over all its attempts."""
 
-    __slots__ = ("deadline", "is_held", "lane", "notifier", "number", "serial")
+    __slots__ = ("_node", "deadline", "is_held", "lane", "notifier", "number", "serial")
 
     lane: Lane
     serial: int
@@ -34,6 +35,8 @@ class Ticket:
     is_held: bool
     notifier: Notifier | None
     """Set while the call's task sleeps."""
+    _node: Node | None
+    """The node whose drain this attempt holds open."""
 
     def hold(self) -> None:
         """Queue the call behind those that began earlier."""
@@ -49,6 +52,12 @@ class Ticket:
         self.is_held, held = False, self.lane.held
         del held[0 if held[0] is self else bisect_left(held, self.serial, key=_SERIAL)]
         self.lane.wake()
+
+    def release_drain(self) -> None:
+        """Let the node's drain end without this call."""
+        if (node := self._node) is not None and not node._is_closed:
+            node._count_handlers(-1)
+        self._node = None
 
 
 class Lane:
@@ -68,6 +77,8 @@ class Lane:
         """In a group, the gateway that has the running calls."""
         self.active_at = 0.0
         """When that gateway was chosen, or has last replied."""
+        self.round_trip = 0.0
+        """The seconds that a group's gateway has last taken to open the lane."""
         self._batch, self._last_woken = _BATCH_MAX, -1
 
     def wake(self) -> None:

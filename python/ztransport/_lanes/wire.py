@@ -23,6 +23,12 @@ PLAIN: Final = "publish"
 PREFIX: Final = "zt/publish/"
 """Begins the subject of each lane. An error that names one means that the lane is not open."""
 
+UNREACHABLE: Final = " is unreachable"
+"""Ends a gateway's error about a broker, in every release."""
+
+CLOSED: Final = ", so the lane is closed"
+"""Follows `UNREACHABLE` if that broker is the lane's own, and not behind a further gateway."""
+
 
 def subject(partitions: int, brokers: int, number: int) -> str:
     """Return the subject for a `NUMBER`. A gateway with another layout has no handler for it."""
