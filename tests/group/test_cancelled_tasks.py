@@ -9,6 +9,7 @@ from tests.support.backends import AsyncioBackend, open_node
 from tests.support.replicas import key_of, named, replicas
 from tests.support.scripted_http2 import Request, scripted
 from tests.support.waiting import HANG_SECONDS, until
+from ztransport import pubsub
 
 pytestmark = pytest.mark.asyncio
 
@@ -31,18 +32,19 @@ async def test_a_group_keeps_its_connection_and_no_task():
         assert group.peers == before
 
 
-@pytest.mark.parametrize("method", ["request", "send", "request_all"])
+@pytest.mark.parametrize("method", ["request", "send", "request_all", "publish"])
 @pytest.mark.parametrize("have_ended", [False, True])
 async def test_a_group_redials_for_its_next_call(method, have_ended):
     async with replicas(ASYNCIO, "a") as (group, node):
-        node.handle("last", lambda _: arrived.set() or b"")
+        node.handle("publish", lambda _: arrived.set() or b"")
         arrived = asyncio.Event()
         if have_ended:
             await cancel_others()
         await group.peers[node.address].aclose()
         await until(lambda: not group.peers)
         cancel_others()
-        await getattr(group, method)("last", b"")
+        call = pubsub.publish if method == "publish" else getattr(zt.Group, method)
+        await call(group, "publish", b"")
         await arrived.wait()
 
 

@@ -54,6 +54,8 @@ class GroupPublish(Publish):
         payload = payload if type(payload) is bytes else frozen(pool, payload)
         self._timeout, self._open_seconds = timeout, _OPEN_SECONDS
         self._retries: Call | None = None
+        if pool.cancelled:
+            pool.resume()
         pool.budget.calls += 1
         pool.running += 1
         try:
