@@ -41,6 +41,7 @@ def test_no_import_turns_the_gil_on():
     names = [module.name for module in pkgutil.walk_packages(zt.__path__, "ztransport.")]
     # The servicer modules import grpcio, which re-enables the GIL.
     names = [name for name in names if "__main__" not in name and ".grpc._" not in name]
+    names.remove("ztransport.sync._gevent")  # gevent has no wheel for this Python.
     assert "ztransport.edge.tokens" in names
     program = f"import sys, {', '.join(names)}; print(sys._is_gil_enabled())"
     assert run_program(program) == "False\n"
