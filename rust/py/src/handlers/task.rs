@@ -94,7 +94,7 @@ impl Worker {
             Phase::Idle(token) => self.engine.get().abort(py, *token)?,
             // Ctrl-C may have come between `advance` and the `await`.
             Phase::Running(awaitable) | Phase::Settling(awaitable) => {
-                convert::close_coroutine(awaitable.bind(py))
+                convert::close_coroutine(awaitable.bind(py));
             }
             _ => {}
         }
