@@ -140,8 +140,10 @@ async def test_the_last_node_closes_every_epoll_descriptor_that_it_has_opened():
         return {link for link in links if link.resolve().name == "anon_inode:[eventpoll]"}
 
     before = epolls()
-    async with pair(TRIO):
-        assert epolls() - before
+    async with open_node(TRIO) as node:
+        at_first = epolls() - before
+        await node.connect(node.address)
+        assert epolls() - before == at_first != set()
     assert not epolls() - before
 
 

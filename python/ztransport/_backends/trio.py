@@ -287,7 +287,10 @@ class Loop:
         """Start the engine's tasks for the first node, and wait until they are running."""
         if self.users == 1:
             spawn_system_task(self._serve)
-        await self._started.wait()
+        # The poller opens a descriptor, which must not happen, or fail, inside the node's block.
+        await self._tested.wait()
+        if self.is_broken:
+            self.raise_failure()
 
     async def stop(self) -> None:
         """Stop the tasks, and wait for their end unless this task is cancelled."""
@@ -376,6 +379,8 @@ class Loop:
             raise
         except BaseException as error:
             self._break(error)
+        finally:
+            self._tested.set()
 
     def _fall_back(self, uses: list[str]) -> None:
         """Add ``uses`` to the fallbacks, and log all that were found so far."""
@@ -591,6 +596,5 @@ async def serving(idle: IdleStrategy | None) -> AsyncIterator[Loop]:
 async def find_fallbacks() -> list[str]:
     """Run all self-tests, in a Trio run without nodes, and return the uses that fall back."""
     async with serving("sleep") as loop:
-        await loop._tested.wait()
         loop._watch()
         return loop.fallbacks
