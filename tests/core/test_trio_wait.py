@@ -1,5 +1,7 @@
 """While the extension waits for I/O in Trio's place, it starves nothing that Trio serves."""
 
+import errno
+import os
 import signal
 import socket
 import threading
@@ -154,3 +156,14 @@ def test_a_trio_whose_wait_does_more_than_poll_keeps_that_wait(monkeypatch):
 
     monkeypatch.setattr(_io_epoll.EpollIOManager, "get_events", get_events)
     assert trio.run(on_trio.find_fallbacks) == ["polling"]
+
+
+async def test_a_node_works_without_a_descriptor_for_the_native_wait(monkeypatch):
+    def refuse(*_, **__):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "dup2", refuse)
+        async with pair(TRIO) as (server, peer):
+            server.handle("echo", lambda message: message.payload)
+            assert await peer.request("echo", b"x") == b"x"

@@ -287,10 +287,8 @@ class Loop:
         """Start the engine's tasks for the first node, and wait until they are running."""
         if self.users == 1:
             spawn_system_task(self._serve)
-        # The poller opens a descriptor, which must not happen, or fail, inside the node's block.
+        # The poller opens a descriptor, which inside the node's block would look like a leak.
         await self._tested.wait()
-        if self.is_broken:
-            self.raise_failure()
 
     async def stop(self) -> None:
         """Stop the tasks, and wait for their end unless this task is cancelled."""

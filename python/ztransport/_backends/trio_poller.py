@@ -73,15 +73,19 @@ async def drive(
             fallbacks.append("lone callers")
         # A mock clock jumps when Trio's own loop finds that it is idle.
         stays = shows_its_work and is_real_time
-        if is_called:
+        if not is_called:
+            return
+        try:
             poller = _Poller(
                 manager, context, engine, turn, interrupted, failed, stays=stays, yield_trap=trap
             )
-            with closing(poller):
-                stand_in.get_events = poller.get_events
-                stand_in.process_events = poller.process_events
-                began(fallbacks)
-                await trio.sleep_forever()
+        except OSError:
+            return  # The process has no descriptor left, and the fallback needs none.
+        with closing(poller):
+            stand_in.get_events = poller.get_events
+            stand_in.process_events = poller.process_events
+            began(fallbacks)
+            await trio.sleep_forever()
     finally:
         runner.io_manager = manager
 
