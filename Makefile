@@ -25,19 +25,17 @@ build: $(BUILD_STAMP) $(VENV_STAMP) ## create .venv and install optimised builds
 # compiles faster and shares its crates with the Rust tests.
 develop: $(CURRENT_STAMP) $(VENV_STAMP)
 
-# A run starts over a hundred servers. Without bytecode, as under PYTHONDONTWRITEBYTECODE, each
-# would compile the sources again.
-bench: $(BUILD_STAMP) $(RUNTIME_STAMP) ## measure what encryption costs, in the process and at a proxy (2 minutes)
-	@$(BIN)/python -m compileall -q python bench/ztransport_bench
-	@$(BIN)/python scripts/proxies.py
+bench: $(BUILD_STAMP) bench-setup ## measure what encryption costs, in the process and at a proxy
 	$(BIN)/ztransport bench run $(BENCH_PROFILE) $(BENCH_ARGS)
 
 notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in JupyterLab
 	$(BIN)/jupyter lab $(NOTEBOOK_ARGS) notebooks/tls_or_proxy.ipynb
 
 test: $(CURRENT_STAMP) $(TEST_STAMP) ## run the quick tests of Rust and Python
-	$(CARGO_TEST) $(QUICK_CRATES) --tests --quiet
-	$(PYTEST) $(OWN_TESTS) -m "not slow and not tools" $(PYTEST_ARGS)
+	@echo "Compiling and running the Rust tests"
+	@$(CARGO_TEST) $(QUICK_CRATES) --tests --quiet
+	@echo "Running the Python tests"
+	@$(PYTEST) $(OWN_TESTS) -m "not slow and not tools" $(PYTEST_ARGS)
 	@echo "The quick tests passed. 'make test-all' adds the slow ones, the model checkers, the"
 	@echo "simulators, safe mode, the benchmark's own tests, and Java, Go and Node peers."
 

@@ -2,6 +2,7 @@
 
 The builds are Debian's, by apt, or else conda-forge's nginx, by micromamba. If neither is
 available, that is no error: the benchmark then uses its built-in relay, and notes that.
+`make bench` runs this beside the compiler, so nothing that it imports may import ztransport.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from ztransport_bench import proxies
+from ztransport_bench import BenchError, proxies
 from ztransport_bench.proxies.model import UNPACKED
 
 DEBIAN = {"nginx": ("nginx", "libnginx-mod-stream"), "haproxy": ("haproxy",)}
@@ -22,8 +23,15 @@ LAUNCHER = '#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {program} "$@"\n'
 
 def missing() -> list[str]:
     """List the proxies that this machine lacks, or has only as a third-party PyPI build."""
-    tools, _ = proxies.found()
-    return [name for name in DEBIAN if name not in tools or tools[name].is_repack]
+    return [name for name in DEBIAN if not is_installed(name)]
+
+
+def is_installed(name: str) -> bool:
+    """Whether the benchmark finds a usable build of this proxy that is not from PyPI."""
+    try:
+        return not proxies.KINDS[name].find().is_repack
+    except BenchError:
+        return False
 
 
 def run(*command: str | Path, timeout: float | None = None) -> None:

@@ -7,7 +7,13 @@ BENCH_PROFILE = $(if $(filter-out $(BRIEF_OPTIONS),$(filter --%,$(subst =, ,$(BE
 
 COMPARISONS := contenders grpc_calls grpc_servicers grpc_sync_servicers membership sim zeebe
 
-.PHONY: pgo compare $(COMPARISONS:%=compare-%) simulators
+.PHONY: bench-setup pgo compare $(COMPARISONS:%=compare-%) simulators
+
+# This needs no build, so it can run beside the compiler. A run starts over a hundred servers.
+# Without bytecode, as under PYTHONDONTWRITEBYTECODE, each would compile the sources again.
+bench-setup: $(RUNTIME_STAMP)
+	@$(BIN)/python -m compileall -q python bench/ztransport_bench
+	@PYTHONPATH=bench $(BIN)/python scripts/proxies.py
 
 # It lasts until the next change of the Rust sources.
 pgo: $(BUILD_STAMP) $(RUNTIME_STAMP) ## make the library's build profile-guided, which is faster (12 minutes)

@@ -60,13 +60,16 @@ LOCKED = $(if $(LEFT_OUT),<(awk '/^[^ ]/ { keep = !/$(subst $() ,|,$(LEFT_OUT))/
 # Cargo shows its progress. pip stays quiet and offline, because the locked packages are installed.
 DEVELOP = PIP_QUIET=1 PIP_NO_INDEX=1 VIRTUAL_ENV=$(call absolute,$(VENV)) \
     $(call absolute,$(BIN)/maturin) develop --locked
-# Compiles both packages while pip installs $(PACKAGES). Nothing flows through the pipe: it waits for
-# both sides, and lets Ctrl-C reach both. If pip fails, it runs again, so that its error comes last.
-PACKAGES = $(RUNTIME_STAMP)
-INSTALL_PACKAGES = $(MAKE) --silent --no-print-directory --jobs=1 $(PACKAGES)
-COMPILE = { nice -n 5 $(INSTALL_PACKAGES) &>/dev/null || true; } | \
+SUBMAKE = $(MAKE) --silent --no-print-directory --jobs=1
+# Each pipe below runs two commands at once. Nothing flows through it: it waits for both sides, and
+# lets Ctrl-C reach both. The silent side's work is repeated later, so that its error comes last.
+DOWNLOAD = $(SUBMAKE) $(MATURIN_STAMP) >&2 | { cargo fetch --locked &>/dev/null || true; }
+COMPILE = { nice -n 5 $(SUBMAKE) $(PACKAGES) $(MEANWHILE) &>/dev/null || true; } | \
     CARGO=$(call absolute,scripts/cargo_both.sh) BUILD_PROFILE=$(1) $(DEVELOP) --skip-install --profile $(1) \
-    && $(INSTALL_PACKAGES)
+    && $(SUBMAKE) $(PACKAGES)
+# What runs beside the compiler: pip for these packages, and then any other target.
+PACKAGES = $(RUNTIME_STAMP)
+MEANWHILE =
 # `maturin develop` always installs the dependencies, and grpcio is one of the benchmark's.
 DEVELOP_BENCH = cd bench && $(if $(WITHOUT_GRPCIO),$(DEVELOP_ALONE),$(DEVELOP) $(1))
 DEVELOP_ALONE = PATH=$(call absolute,$(BIN)):"$$PATH" MATURIN_PEP517_ARGS="--locked --profile $(if $(1),release,dev)" \
@@ -87,29 +90,34 @@ $(VENV_STAMP): requirements/dev.txt | $(TEST_STAMP)
 $(VENV)/.stamp-notebook: requirements/notebook.txt | $(RUNTIME_STAMP)
 $(MATURIN_STAMP) $(RUNTIME_STAMP) $(TEST_STAMP) $(VENV_STAMP) $(VENV)/.stamp-notebook:
 	@$(PREREQUISITES)
-	scripts/install_locked.sh $(BASE_PYTHON) $(VENV) $(LOCKED)
-	touch $@
+	@echo "Installing $(if $(filter $(MATURIN_STAMP),$@),maturin,$^) into $(VENV)"
+	@scripts/install_locked.sh $(BASE_PYTHON) $(VENV) $(LOCKED)
+	@touch $@
 
 # A build is stamped with the time at which it began, so that files edited meanwhile are newer.
-$(BUILD_STAMP): $(BUILD_SOURCES) | $(MATURIN_STAMP)
+$(BUILD_STAMP): $(BUILD_SOURCES)
 	@$(PREREQUISITES)
-	@echo "Compiling the library and the benchmark: minutes the first time, seconds later"
+	@echo "Building with optimisation. On two cores, the first build takes 5 to 8 minutes."
+	@$(DOWNLOAD)
 	@rm -f $(CURRENT_STAMP) && touch $@.begun
 	@$(call COMPILE,release)
-	$(DEVELOP) --release
-	$(call DEVELOP_BENCH,--release)
+	@$(DEVELOP) --release
+	@$(call DEVELOP_BENCH,--release)
 	@scripts/fix_launchers.sh $(VENV)
 	@touch -r $@.begun $(CURRENT_STAMP) && mv $@.begun $@
 
-$(CURRENT_STAMP): $(BUILD_SOURCES) | $(MATURIN_STAMP)
+$(CURRENT_STAMP): $(BUILD_SOURCES)
 	@$(PREREQUISITES)
+	@echo "Building for development. On two cores, the first build takes 2 to 3 minutes."
+	@$(DOWNLOAD)
 	@rm -f $(BUILD_STAMP) && touch $@.begun
 	@$(call COMPILE,dev)
-	$(DEVELOP)
-	$(call DEVELOP_BENCH)
+	@$(DEVELOP)
+	@$(call DEVELOP_BENCH)
 	@scripts/fix_launchers.sh $(VENV)
 	@mv $@.begun $@
 
+bench: MEANWHILE = bench-setup
 build develop: PACKAGES = $(VENV_STAMP)
 test: PACKAGES = $(TEST_STAMP)
 notebook: PACKAGES = $(VENV)/.stamp-notebook
@@ -124,10 +132,11 @@ $(WHEEL_TOOLS)/.installed: requirements/wheels.txt
 $(AUDIT_TOOLS)/.installed: requirements/audit.txt
 $(CONTENDERS)/.installed: requirements/contenders.txt
 $(SCANNER)/.installed $(WHEEL_TOOLS)/.installed $(AUDIT_TOOLS)/.installed $(CONTENDERS)/.installed:
-	scripts/install_locked.sh $(BASE_PYTHON) $(@D) $^
-	touch $@
+	@echo "Installing $^ into $(@D)"
+	@scripts/install_locked.sh $(BASE_PYTHON) $(@D) $^
+	@touch $@
 
 # Links the installed nats-server, or else unpacks the distribution's. Without either, NATS is skipped.
 $(CONTENDERS)/bin/nats-server: | $(CONTENDERS)/.installed
-	-if found=$$(command -v nats-server); then ln -sf "$$found" $@; else \
+	-@if found=$$(command -v nats-server); then ln -sf "$$found" $@; else \
 	    scripts/unpack_debian.sh $(CONTENDERS)/nats nats-server && ln -sf ../nats/usr/sbin/nats-server $@; fi

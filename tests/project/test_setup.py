@@ -69,6 +69,18 @@ def test_make_builds_in_a_path_with_the_special_characters_of_the_shell(is_inter
     done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert f"paths: {folder}/.venv {folder}/scripts/cargo_both.sh\n" in done.stdout
+    assert done.stdout.count("the first build takes") == 1
+    assert not re.search("install_locked|--locked", done.stdout + done.stderr)
+
+
+@pytest.mark.slow
+def test_missing_proxies_are_found_before_the_library_is_built():
+    check = "from scripts import proxies; print(proxies.missing())"
+    built, unbuilt = (
+        subprocess.check_output([sys.executable, "-c", first + check], cwd=tree.ROOT)
+        for first in ("", "import sys; sys.modules['ztransport'] = None; ")
+    )
+    assert unbuilt == built
 
 
 @pytest.mark.slow

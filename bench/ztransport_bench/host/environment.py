@@ -20,8 +20,6 @@ from pathlib import Path
 import psutil
 import trio
 
-import ztransport as zt
-from ztransport._ztransport import built_with
 from ztransport_bench.host import generator, machine, placement
 
 __all__ = [
@@ -82,6 +80,14 @@ GOVERNOR = Path("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor")
 CPU_CLOCK_OF_PROCESS = 2  # CPUCLOCK_SCHED of the kernel's posix-timers.h
 CHECKOUT = Path(__file__).parents[3]
 """The repository's root, if this package runs from a checkout."""
+
+
+def built_with() -> dict[str, str]:
+    """Return the extension's build settings and library versions."""
+    # scripts/proxies.py imports this module before the extension is built.
+    from ztransport import _ztransport
+
+    return _ztransport.built_with()
 
 
 def collect() -> Environment:
@@ -201,7 +207,7 @@ def _digest(name: str) -> str:
 def _library_digest() -> str:
     """Hash ztransport's installed files, since a version or commit misses local changes."""
     digest = hashlib.sha256()
-    for file in sorted(Path(zt.__file__).parent.rglob("*")):
+    for file in sorted(Path(str(resources.files("ztransport"))).rglob("*")):
         if file.suffix in (".py", ".so"):
             digest.update(file.read_bytes())
     return digest.hexdigest()

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-import ztransport as zt
-from ztransport import certs
+# scripts/proxies.py imports this module before the extension is built.
+if TYPE_CHECKING:
+    import ztransport as zt
 
 __all__ = [
     "ALPN",
@@ -56,6 +58,8 @@ class Files:
 
 def new_pems(*hosts: str) -> dict[str, bytes]:
     """Issue one ECDSA P-256 leaf from a new CA; return the PEMs in the order of `Files`."""
+    from ztransport import certs
+
     ca = certs.create_authority("ztransport bench")
     leaf = ca.issue(list(dict.fromkeys([SERVER_NAME, "127.0.0.1", *hosts])))
     return {
@@ -100,6 +104,8 @@ def certificate(chain_pem: bytes) -> dict[str, object]:
 
 def tls_config(secured: str, files: Files, *, listening: bool) -> zt.TLSConfig | None:
     """Return the TLS settings for one end of a "plain", "tls" or "mtls" hop."""
+    import ztransport as zt
+
     if secured == "plain":
         return None
     has_own = listening or secured == "mtls"
