@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import statistics
 from dataclasses import asdict
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from tests.support.checks import Finding
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis.record_file import StealMeter
 from ztransport_bench.comparisons import readme, update_docs
+from ztransport_bench.comparisons.contenders import figure, plan, protocol
 from ztransport_bench.host import cpu
 
 ROOT = Path(__file__).parents[2]
@@ -91,6 +93,20 @@ def test_the_chart_comparing_transports_shows_every_rate_in_the_comparison_table
     chart = (ROOT / update_docs.CONTENDERS_CHART).read_text(encoding="utf-8")
     assert rates
     assert [rate for rate in rates if f">{rate}<" not in chart] == []
+
+
+def test_the_readmes_chart_shows_rates_of_the_comparison_table():
+    chart = (ROOT / update_docs._README_CHART).read_text(encoding="utf-8")
+    rates = re.findall(r">([\d.]+ [kMG])<", chart)
+    assert len(rates) > 10
+    assert [rate for rate in rates if rate not in TEXTS[update_docs.COMPARISONS]] == []
+
+
+def test_the_rival_that_the_readme_calls_fastest_is_the_fastest():
+    found = records.read(next((ROOT / "bench/records").glob("contenders-*.json")))
+    rates = figure.rates(found, protocol.CALLS)
+    fastest = max(plan.PEERS, key=lambda name: statistics.median(rates[name]))
+    assert f"{fastest}, the fastest rival" in TEXTS[update_docs.README]
 
 
 def test_a_table_stored_in_a_record_replaces_only_the_text_between_its_marks(

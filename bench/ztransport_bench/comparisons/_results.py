@@ -140,14 +140,11 @@ def _disturbance(summary: Summary) -> Iterator[str]:
 
 
 def _load(sweep: Sweep, unit: str) -> Iterator[str]:
-    """Name the loads of a table's columns, and anything that casts doubt on them."""
+    """Explain a table's CPU time, and name anything that casts doubt on its figures."""
     rows = [costs for scene in (sweep.stated, sweep.closed) if scene for costs in scene.costs]
-    if sweep.stated:
-        yield f"CPU time and latency are per {unit} at {sweep.stated.rate:,.0f} a second."
-        if sweep.closed:
-            yield f"At higher rates, batching makes each {unit} cheaper."
-    else:
-        yield f"CPU time is per {unit}, under the same load as the throughput."
+    yield f"CPU time is per {unit}."
+    if sweep.stated and sweep.closed:
+        yield f"A busy server needs less for each, because many {unit}s then share one wake-up."
     if any(costs.rough for costs in rows):
         yield "These figures include windows that other programs disturbed."
     if lost := sum(costs.failed + costs.unfinished for costs in rows):
@@ -159,17 +156,22 @@ def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
     if sweep.is_cluster:
         columns["Encrypts"] = [_hops(sweep, name) for name in names]
     texts = range(len(columns))
-    load = f" at {sweep.stated.rate:,.0f}/s" if sweep.stated else ""
     for title, scene, metric in (
-        (f"Server CPU{load}, µs", sweep.stated or sweep.closed, st.SERVER_CPU),
-        ("Median latency, µs", sweep.stated, st.P50),
+        ("Server CPU", sweep.stated or sweep.closed, st.SERVER_CPU),
+        ("Median latency", sweep.stated, st.P50),
     ):
         if scene:
-            columns[title] = [_added(scene, name, metric) for name in names]
+            columns[f"{_at_load(title, scene)}, µs"] = [
+                _added(scene, name, metric) for name in names
+            ]
     for closed in filter(None, (sweep.closed, more)):
-        title = words.with_concurrency("Throughput", closed)
+        title = _at_load("Throughput", closed)
         columns[title] = [_throughput(closed, name) for name in names]
     return markdown._table(list(columns), list(zip(*columns.values(), strict=True)), texts)
+
+
+def _at_load(title: str, scene: Scene) -> str:
+    return f"{title} at {scene.rate:,.0f}/s" if scene.rate else words.with_concurrency(title, scene)
 
 
 def _added(scene: Scene, variant: str, metric: str) -> str:

@@ -54,6 +54,7 @@ COMPARISONS = Path("docs/benchmarks/comparisons.md")
 GRPC_CHART = PAGE.with_name("grpc.svg")
 COSTS_CHART = PAGE.with_name("costs.svg")
 CONTENDERS_CHART = PAGE.with_name("contenders.svg")
+_README_CHART = PAGE.with_name("speed.svg")
 LADDER_CHARTS = {
     PAGE.with_name("ladder-latency.svg"): "The p99 latency against the offered rate",
     PAGE.with_name("ladder-cores.svg"): "The server cores used against the offered rate",
@@ -345,6 +346,7 @@ def _publish(record: Path) -> None:
             from ztransport_bench.comparisons.contenders import figure
 
             figure.draw(found, CONTENDERS_CHART)
+            figure._draw_headline(found, _README_CHART)
     else:
         summary = summary_of(record)
         for page, written in _sections_of_run(record, summary):

@@ -14,7 +14,7 @@ import matplotlib as mpl
 from matplotlib.figure import Figure
 
 from ztransport_bench.analysis import bootstrap, record
-from ztransport_bench.comparisons.contenders.plan import CONTENDERS
+from ztransport_bench.comparisons.contenders.plan import AIOFASTNET, CONTENDERS, PICOWS, UVLOOP, ZMQ
 from ztransport_bench.comparisons.contenders.processes import CROSS, TLS
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS, BULK_1M, CALLS, EACH, PING
 from ztransport_bench.comparisons.contenders.rounds import SEED
@@ -27,6 +27,7 @@ PANELS = {
     EACH: "one-way\nmessages/s",
     BULK_1M: "bytes/s in\nmessages of 1 MiB",
 }
+_HEADLINE = (UVLOOP, AIOFASTNET, PICOWS, ZMQ, "grpc")
 OURS, OTHERS = "#1f87d1", "#aaaaaa"  # distinct on white and on black, and for colour-blind readers
 WIDTH_INCHES, HEAD_INCHES, ROW_INCHES = 8.6, 0.6, 0.27
 
@@ -45,11 +46,23 @@ def rates(found: record.Record, work: str) -> dict[str, list[float]]:
 
 def draw(found: record.Record, picture: Path) -> None:
     """Draw one bar chart per workload, side by side; the file's suffix selects the format."""
-    by_work = {work: rates(found, work) for work in PANELS}
+    _draw({work: rates(found, work) for work in PANELS}, picture)
+
+
+def _draw_headline(found: record.Record, picture: Path) -> None:
+    """Draw the README's chart: one event loop, and no workload that gains from busy polling."""
+    by_work = {
+        work: {name: own for name, own in rates(found, work).items() if name in _HEADLINE}
+        for work in (CALLS, EACH, BULK_1M)
+    }
+    _draw(by_work, picture)
+
+
+def _draw(by_work: dict[str, dict[str, list[float]]], picture: Path) -> None:
     names = [name for name in reversed(CONTENDERS) if any(name in one for one in by_work.values())]
     with mpl.rc_context({**charts.STYLE, "svg.hashsalt": "contenders"}):
         figure = Figure((WIDTH_INCHES, HEAD_INCHES + ROW_INCHES * len(names)), layout="constrained")
-        panels = figure.subplots(1, len(PANELS), sharey=True)
+        panels = figure.subplots(1, len(by_work), sharey=True)
         for panel, (work, bars) in zip(panels, by_work.items(), strict=True):
             for name, rounds in bars.items():
                 row, rate = names.index(name), bootstrap.level(dict(enumerate(rounds)), SEED)
