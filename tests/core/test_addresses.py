@@ -269,3 +269,34 @@ async def test_a_dial_survives_the_cancellation_of_its_name_lookup():
         asyncio.get_running_loop().getaddrinfo = cancelled_once
         peer = await node.connect(node.address.replace("127.0.0.1", "localhost"))
         assert await peer.request("echo", b"x") == b"x"
+
+
+@pytest.mark.asyncio
+async def test_cancelling_all_tasks_during_a_name_lookup_leaves_none(monkeypatch):
+    monkeypatch.setattr("ztransport._backends.asyncio._LOOKUP_PAUSE_SECONDS", 3600)
+    has_begun = asyncio.Event()
+
+    async def hang(*_, **__):
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    async with open_node(AsyncioBackend()) as node:
+        others = asyncio.all_tasks()
+        asyncio.get_running_loop().getaddrinfo = hang
+        dial = asyncio.create_task(node.connect("localhost:1"))
+        await has_begun.wait()
+        for task in (tasks := asyncio.all_tasks() - others):
+            task.cancel()
+        await asyncio.wait(tasks)
+        assert dial.cancelled()
+        assert asyncio.all_tasks() <= others
+
+
+@pytest.mark.asyncio
+async def test_a_dial_fails_if_the_resolver_cancels_its_lookup():
+    cached = asyncio.get_running_loop().create_future()
+    cached.cancel()
+    async with open_node(AsyncioBackend()) as node:
+        asyncio.get_running_loop().getaddrinfo = lambda *_, **__: cached
+        with pytest.raises(zt.ConnectFailed, match="the resolver cancelled the lookup"):
+            await node.connect("localhost:1")

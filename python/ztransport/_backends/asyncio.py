@@ -34,6 +34,11 @@ Loaded = TypeVar("Loaded")
 CLEANUP_SECONDS: Final = 1.0
 """How long the close of the last node waits for cancelled handlers before it cancels them again."""
 
+_LOOKUP_PAUSE_SECONDS: Final = 0.1
+"""The pause before a cancelled name lookup is repeated. Without one, a program that cancels tasks
+until none is left would never finish.
+"""
+
 sleep = asyncio.sleep
 
 
@@ -361,13 +366,20 @@ class Loop:
         return next(filter(None, map(self._tasks.get, tasks)), None)
 
     def _resolve_soon(self, peer_ref: PeerRef, host: str, port: int) -> None:
-        def repeat_if_cancelled(task: asyncio.Task[None]) -> None:
-            # The program has cancelled all tasks, but the engine still waits for the addresses.
-            if task.cancelled() and self.users:
-                self._resolve_soon(peer_ref, host, port)
+        def recover_if_cancelled(task: asyncio.Task[None]) -> None:
+            if not (task.cancelled() and self.users):
+                return
+            if task.cancelling():
+                # The program has cancelled all tasks, but the engine still waits for the addresses.
+                self._loop.call_later(
+                    _LOOKUP_PAUSE_SECONDS, self._resolve_soon, peer_ref, host, port
+                )
+            else:
+                peer_ref.resolved([], "the resolver cancelled the lookup")
 
-        resolving = _names.resolve_for_engine(peer_ref, functools.partial(look_up, host, port))
-        self._start(resolving).add_done_callback(repeat_if_cancelled)
+        if self.users:
+            resolving = _names.resolve_for_engine(peer_ref, functools.partial(look_up, host, port))
+            self._start(resolving).add_done_callback(recover_if_cancelled)
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(coroutine)
