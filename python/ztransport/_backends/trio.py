@@ -363,7 +363,7 @@ class Loop:
                     _interruptible,
                     is_real_time=is_real_time(),
                     knows_tasks=self._knows_tasks,
-                    interrupted=self._fail,
+                    survives=self._survives,
                     failed=self._break,
                     began=self._fall_back,
                 )
@@ -419,16 +419,21 @@ class Loop:
         self.is_broken = True
         self._fail(error)
 
-    def _turn(self) -> bool:
-        """Let the engine do its pending I/O and dispatch once; return whether more is pending.
+    def _survives(self, error: BaseException) -> bool:
+        """Close the nodes because a turn has raised, and return whether the engine still works.
 
-        Ctrl-C or `sys.exit` in a handler closes the nodes, but the engine keeps running to drain
-        them.
+        After Ctrl-C or `sys.exit` in a handler, it keeps running to drain them.
         """
+        self._fail(error)
+        return isinstance(error, KeyboardInterrupt | SystemExit)
+
+    def _turn(self) -> bool:
+        """Let the engine do its pending I/O and dispatch once; return whether more is pending."""
         try:
             return _interruptible(self.engine)
-        except (KeyboardInterrupt, SystemExit) as error:
-            self._fail(error)
+        except BaseException as error:
+            if not self._survives(error):
+                raise
             return True
 
     async def _pump(self) -> None:

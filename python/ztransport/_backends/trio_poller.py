@@ -48,7 +48,7 @@ async def drive(
     *,
     is_real_time: bool,
     knows_tasks: bool,
-    interrupted: Callable[[BaseException], None],
+    survives: Callable[[BaseException], bool],
     failed: Callable[[BaseException], None],
     began: Callable[[list[str]], None],
 ) -> None:
@@ -56,8 +56,8 @@ async def drive(
 
     Synchronous handlers see the task that called this as Trio's current task. ``knows_tasks`` says
     whether a task's private fields may be used. Once the self-test has passed, ``began`` gets the
-    further uses of Trio's internals that have failed theirs. ``interrupted`` gets a handler's
-    Ctrl-C or `sys.exit`, and ``failed`` an error that stops the engine.
+    further uses of Trio's internals that have failed theirs. ``survives`` gets the exception of a
+    turn, and returns whether the engine still works. ``failed`` gets an error that stops it.
     """
     if (context := trio_internals.poller_context()) is None:
         return
@@ -77,7 +77,7 @@ async def drive(
             return
         try:
             poller = _Poller(
-                manager, context, engine, turn, interrupted, failed, stays=stays, yield_trap=trap
+                manager, context, engine, turn, survives, failed, stays=stays, yield_trap=trap
             )
         except OSError:
             return  # The process has no descriptor left, and the fallback needs none.
@@ -103,14 +103,14 @@ class _Poller:
         context: Any,
         engine: Engine,
         turn: Callable[[Engine], bool],
-        interrupted: Callable[[BaseException], None],
+        survives: Callable[[BaseException], bool],
         failed: Callable[[BaseException], None],
         *,
         stays: bool,
         yield_trap: object,
     ) -> None:
         self._manager, self._runner, self._engine = manager, context.runner, engine
-        self._interrupted, self._failed = interrupted, failed
+        self._survives, self._failed = survives, failed
         self._clock, self._instruments = current_clock(), trio_internals.instruments()
         schedule = None
         if stays and self._instruments is not None:
@@ -121,7 +121,7 @@ class _Poller:
             registered=manager._registered,
             run_context=context,
             turn=turn,
-            survives=self._survives,
+            survives=self._turn_raised,
             schedule=schedule,
         )
         self._readable = (engine.fileno(), select.EPOLLIN)
@@ -168,10 +168,9 @@ class _Poller:
         self._runner.deadlines.expire(self._clock.current_time())
         self._wait.serve()
 
-    def _survives(self, error: BaseException) -> bool:
+    def _turn_raised(self, error: BaseException) -> bool:
         """Report the exception of a turn, and return whether the engine still works."""
-        if isinstance(error, KeyboardInterrupt | SystemExit):
-            self._interrupted(error)
+        if self._survives(error):
             return True
         self._break(error)
         return False
