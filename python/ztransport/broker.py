@@ -47,7 +47,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._broker import lanes, layouts, wire
+from ztransport._broker import layouts, wire
 from ztransport._broker.departures import Departures
 from ztransport._lanes.wire import OPEN as _OPEN_LANE
 from ztransport._ztransport import Notifier
@@ -375,7 +375,7 @@ class Broker:
         with trio.move_on_after(timeout):
             for partition in self.topics:
                 await partition.wait_delivered()
-            await lanes.announce_stop(list(self._layouts._layouts))
+            await self._layouts.announce_stop(timeout / 2)
         self.topics._note_shutdown()
         self.topics._set_grace(math.inf)  # The topics may outlive the event loop and its timers.
         for subscriber in self._subscribers:
@@ -516,6 +516,8 @@ async def open_broker(
             finally:
                 with trio.CancelScope(shield=True):
                     await broker.drain(drain_timeout)
+                # The node's drain would wait for the same frozen gateway again.
+                node._drain_timeout -= min(broker._layouts.waited_seconds, drain_timeout / 2)
     finally:
         if topics is None:  # The caller's own topics outlive the block.
             queues._report_exit()

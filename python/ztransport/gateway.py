@@ -32,6 +32,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import math
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
@@ -44,9 +45,8 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._broker import layouts, wire
 from ztransport._broker.departures import Departures
-from ztransport._broker.lanes import Lanes
 from ztransport._core.redial import Backoff
-from ztransport._lanes.wire import STOPPING as _BROKER_STOPPING
+from ztransport._lanes import wire as _lane
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.security import TLSConfig
 from ztransport.topics import SUBSCRIBER_KEY, partition_of
@@ -110,10 +110,10 @@ class Gateway:
         self._relay_ended = trio.lowlevel.ParkingLot()
         self._is_stopping = False
         brokers._report_with(node)
-        brokers._announce_layout()
         node.handle_prefix("", brokers.forward)
-        layout = brokers.partitions, brokers.count
-        Lanes(node, brokers._node, layout, brokers.of, partial(_is_standard, brokers))
+        lanes = _Lanes(node, brokers)
+        announce = partial(layouts.keep_announcing, brokers._node, brokers.peers)
+        brokers._tasks.start_soon(announce, brokers.count, brokers.partitions, lanes.divide)
         node.handle_stream("publish", self._relay)
         node.handle_stream("subscribe", self._relay)
 
@@ -367,11 +367,6 @@ class Brokers:
         """Include the node that dials the brokers in the metrics and TLS reloads of ``node``."""
         node._companion = f"{node.node_id}-brokers", self._node
 
-    def _announce_layout(self) -> None:
-        """Let the brokers check that all their gateways route alike."""
-        announce = layouts.keep_announcing
-        self._tasks.start_soon(announce, self._node, self.peers, self.count, self.partitions)
-
     def forward(self, message: zt.Message) -> None:
         """Forward a message to the broker of its partition. Raises like `of`."""
         try:
@@ -473,6 +468,76 @@ def _is_standard(brokers: Brokers) -> bool:
     return all(getattr(brokers, one.__name__) == one.__get__(brokers) for one in _ROUTING)
 
 
+class _Lanes:
+    """Forwards the messages of lanes as ``publish``, unless the program handles or routes those."""
+
+    def __init__(self, node: zt.Node, brokers: Brokers) -> None:
+        self._node, self._brokers = node, brokers
+        self._layout = brokers.partitions, brokers.count
+        self._default_handler = node._handler("", False)
+        self._loads: dict[zt.Peer, int] = {}
+        self._stopping: dict[zt.Peer, str | None] = {}
+        """The connection on which each broker has last announced its stop."""
+        brokers._node._handle(_lane.STOPPING, self._note_stop, True)
+        node._handle(_lane.OPEN, self._open_lane, False)
+        node._handle(_lane.PROBE, lambda _: b"", False)  # `NoHandler` would count as a fault.
+        node._handle(layouts.SUBJECT, lambda _: _lane.NUMBER.pack(self._layout[1]), False)
+        self.divide(1)
+
+    def divide(self, count: int) -> None:
+        """Offer enough lanes to keep the ``count`` brokers of an inner gateway apart too."""
+        partitions, lanes = self._layout
+        self._layout = partitions, max(lanes, min(math.lcm(lanes, count), partitions))
+        for number in range(self._layout[1]):
+            self._node._handle(_lane.subject(*self._layout, number), self._forward, False)
+
+    def _open_lane(self, message: zt.Message) -> bytes:
+        is_default = self._node._handler(_lane.PLAIN, False) is self._default_handler
+        is_valid = len(message.payload) == _lane.NUMBER.size
+        if not (is_default and is_valid and _is_standard(self._brokers)):
+            return b""
+        subject = _lane.subject(*self._layout, *_lane.NUMBER.unpack(message.payload))
+        message.peer._open_lanes = {**getattr(message.peer, "_open_lanes", {}), subject: {}}
+        return _lane.LAYOUT.pack(*self._layout)
+
+    def _forward(self, message: zt.Message) -> None:
+        lanes, subject = getattr(message.peer, "_open_lanes", {}), message.subject
+        used, brokers = lanes.get(subject), self._brokers
+        if used is not None and self._node._handler(_lane.PLAIN, False) is self._default_handler:
+            try:
+                # This inlines `Brokers.of` for speed. A broker with capacity is reachable.
+                partition = partition_of(message.metadata, brokers.partitions)
+                broker, is_stopping = brokers.peers.get(partition % brokers.count), False
+                if broker is None or not broker._has_capacity:
+                    is_stopping = self._has_sent_goaway(broker := brokers.at(partition))
+                connection = broker._local_address
+                if is_stopping or (self._stopping.get(broker) == connection and used):
+                    # It could wait for the next broker, and overtake those that this one refuses.
+                    raise zt.ShuttingDown(f"the broker at {broker.address} is stopping").passed_on()
+                if used.setdefault(broker, connection) == connection:
+                    return message.forward(broker, _lane.PLAIN)
+            except (ConnectionError, zt.ShuttingDown, zt.Overloaded) as error:
+                del lanes[subject]
+                if isinstance(error, zt.ConnectFailed) and error.text.endswith(_lane.UNREACHABLE):
+                    raise zt.ConnectFailed(error.text + _lane.CLOSED).passed_on() from None
+                raise
+        lanes.pop(subject, None)
+        raise zt.NoHandler(f"{subject} is not open: request {_lane.OPEN}").passed_on()
+
+    def _has_sent_goaway(self, broker: zt.Peer) -> bool:
+        """Whether a broker without capacity has no queue, which is the only other cause."""
+        load = broker._running_requests
+        # Statistics are costly, and a queue is still there if only the last message has joined it.
+        if has_queue := self._loads.get(broker) == load or broker.statistics().pending_calls:
+            self._loads[broker] = load + 1
+        return not has_queue
+
+    async def _note_stop(self, message: zt.Message) -> None:
+        self._stopping[message.peer] = message.peer._local_address
+        while message.peer.statistics().pending_calls:  # noqa: ASYNC110 - no event reports it
+            await trio.sleep(_ANSWER_POLL_SECONDS)
+
+
 @asynccontextmanager
 async def open_brokers(
     addresses: Sequence[str],
@@ -535,7 +600,7 @@ async def open_gateway(
             await gateway._answer_requests(min(_ANSWER_SECONDS_MAX, drain_timeout / 5))
             gateway.stop_relays()
             with suppress(zt.Closed):  # With a handler, the dialler would wait for frozen brokers.
-                known._node._remove_handler(_BROKER_STOPPING)
+                known._node._remove_handler(_lane.STOPPING)
             if drain_timeout < _COLLECT_SECONDS_MIN:
                 await gateway._wait_relays_ended(_COLLECT_SECONDS_MIN - drain_timeout)
 

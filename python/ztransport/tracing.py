@@ -232,7 +232,7 @@ def _handling(register: Callable[..., None], tracer: Tracer) -> Callable[..., No
 
 
 def _handle(tracer: Tracer, handler: Callable[[Any], Any], message: Message | Stream) -> Any:
-    if (subject := message.subject) in {_lanes.OPEN, _lanes.STOPPING}:
+    if (subject := message.subject) in {_lanes.OPEN, _lanes.STOPPING, _lanes.PROBE}:
         return handler(message)
     subject = _lanes.PLAIN if subject.startswith(_lanes.PREFIX) else subject
     carrier = {key: value.decode("latin-1") for key, value in message.metadata.items()}

@@ -1,4 +1,4 @@
-"""Detects gateways that route one partition to different brokers.
+"""Detects gateways that route one partition to different brokers, and tells all of a stop.
 
 Each gateway sends its layout to each of its brokers, which compares it with the others'. The
 subject is reserved, so no client can send it through a gateway, and no program's handler gets it.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -18,10 +18,14 @@ import trio
 import ztransport as zt
 from ztransport._broker.wire import BAD_REQUEST
 from ztransport._core.handlers import prepare_handler
+from ztransport._lanes.wire import STOPPING
 
 SUBJECT: Final = "zt/layout"
 
 _POLL_SECONDS: Final = 0.5
+_STOP_SECONDS_MAX: Final = 2.0
+
+_Divide = Callable[[int], None]
 
 _WARNING: Final = (
     "%s. Messages can wait at a broker where nobody reads them: give all servers the same"
@@ -61,11 +65,28 @@ class Layouts:
     def __init__(self, node: zt.Node, partitions: int) -> None:
         self._partitions = partitions
         self._layouts: dict[zt.Peer, Layout] = {}
+        self.waited_seconds = 0.0
+        """The time that `announce_stop` has taken, over all its calls."""
         node._handle(SUBJECT, *prepare_handler(self._receive))
 
     def count_disagreeing(self) -> int:
         """Return how many gateways disagree with this broker or with another gateway."""
         return sum(bool(self._conflict(peer)) for peer in self._layouts if peer.is_up)
+
+    async def announce_stop(self, seconds: float) -> None:
+        """Wait until the gateways have nothing queued that this broker's successor would get."""
+
+        async def announce(gateway: zt.Peer) -> None:
+            with suppress(zt.Error):  # An earlier release has no handler.
+                await gateway._request(STOPPING, b"", max(0.0, left), None)
+
+        began, left = trio.current_time(), min(seconds, _STOP_SECONDS_MAX) - self.waited_seconds
+        try:
+            async with trio.open_nursery() as tasks:
+                for gateway in self._layouts:
+                    tasks.start_soon(announce, gateway)
+        finally:
+            self.waited_seconds += trio.current_time() - began
 
     def _receive(self, message: zt.Message) -> None:
         """Store a gateway's layout, and log its conflict if that is new."""
@@ -99,7 +120,7 @@ def _decode(payload: bytes) -> Layout:
 
 
 async def keep_announcing(
-    node: zt.Node, peers: Mapping[int, zt.Peer], count: int, partitions: int
+    node: zt.Node, peers: Mapping[int, zt.Peer], count: int, partitions: int, divide: _Divide
 ) -> None:
     """Send a gateway's layout to its brokers, and again whenever a connection to one changes."""
     announced = None
@@ -111,7 +132,7 @@ async def keep_announcing(
                 announced = connections
                 brokers = tuple(_identity(up.get(number)) for number in range(count))
                 for number, peer in up.items():
-                    tasks.start_soon(_announce, peer, Layout(partitions, number, brokers))
+                    tasks.start_soon(_announce, peer, Layout(partitions, number, brokers), divide)
             # A broker that was just dialled enters `peers` only after the node has reported it.
             with trio.move_on_after(math.inf if len(up) == count else _POLL_SECONDS):
                 await node.peers_changed()
@@ -121,6 +142,8 @@ def _identity(broker: zt.Peer | None) -> str:
     return "" if broker is None else f"{broker.node_id} {broker.advertised_address or ''}".strip()
 
 
-async def _announce(broker: zt.Peer, layout: Layout) -> None:
+async def _announce(broker: zt.Peer, layout: Layout, divide: _Divide | None = None) -> None:
     with suppress(zt.Error):  # An earlier release has no handler.
-        await broker.request(SUBJECT, json.dumps(layout._asdict()).encode())
+        reply = await broker.request(SUBJECT, json.dumps(layout._asdict()).encode())
+        if reply and divide:  # An inner gateway replies with the number of its lanes.
+            divide(int.from_bytes(reply, "little"))

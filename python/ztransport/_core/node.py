@@ -812,7 +812,7 @@ async def _opened(address: str | None, settings: _Settings) -> AsyncIterator[Nod
                     yield node
             finally:
                 if not loop.is_broken:
-                    await node._shut(settings.drain_timeout)
+                    await node._shut(node._drain_timeout)
 
 
 def open_node(

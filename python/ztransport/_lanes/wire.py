@@ -5,11 +5,16 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
+from ztransport._group.pool import PROBE_SUBJECT
+
 OPEN: Final = "zt/lane"
 """The request that opens the lane of a `NUMBER`. Its reply is a `LAYOUT`, or empty: no lanes."""
 
 STOPPING: Final = "zt/stopping"
 """A broker's request to a gateway, which replies once it has nothing queued for that broker."""
+
+PROBE: Final = PROBE_SUBJECT
+"""A group's request to a gateway whose lane is silent."""
 
 NUMBER: Final = Struct("<I")
 """A partition's number, or the CRC-32 of a key."""
