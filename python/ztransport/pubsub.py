@@ -19,6 +19,7 @@ from typing import Final, Literal, NamedTuple, Self
 from zlib import crc32
 
 import ztransport as zt
+from ztransport import Group, Peer
 from ztransport._broker.merge import Merge, open_merge
 from ztransport._broker.reader import Reader, open_reader
 from ztransport._broker.servers import (
@@ -29,17 +30,19 @@ from ztransport._broker.servers import (
     may_be_from_broker,
     now,
 )
-from ztransport._lanes.calls import Publish, through_peer
+from ztransport._lanes.calls import UNTRACED_REQUEST, Publish, cancel, through_peer
 from ztransport._lanes.groups import through_group
-from ztransport._lanes.queues import Lanes
+from ztransport._lanes.queues import Lanes, Ticket, serials
 from ztransport._ztransport import Notifier
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
 
 _PAUSE_SECONDS_MAX: Final = 0.5
 
+_from_bytes: Final = int.from_bytes
 
-async def publish(
+
+async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
     peer: zt.Peer | zt.Group,
     topic: str,
     payload: zt.Payload,
@@ -78,18 +81,45 @@ async def publish(
 
         offset = await pubsub.publish(broker, "orders", b"tea", key="customer-12")
     """
-    metadata = {} if key is None and partition is None else _route(key, partition)
+    is_routed = key is not None or partition is not None
+    metadata = _route(key, partition) if is_routed else {}
     metadata["topic"] = topic.encode() if type(topic) is str else encoded(topic)
-    kind = type(peer)
-    is_standard = kind is zt.Peer and kind.request is Publish.request
-    lanes = getattr(peer, "_lanes", "") if is_standard else None
-    if type(lanes) is Lanes:
-        call: Publish | None = Publish(peer, lanes, _number(metadata), timeout)
-    elif lanes and lanes == peer._local_address:  # type: ignore[union-attr]
-        call = None
-    else:
-        call = _begin(peer, _number(metadata), timeout)
-    began, left, pause, deadline = monotonic(), timeout, PAUSE_SECONDS_MIN, None
+    began, call = monotonic(), None
+    if type(peer) is Group:
+        peer._expect_upstream_errors(may_be_from_broker)
+        call = through_group(peer, _number(metadata) if is_routed else 0, timeout)
+    elif type(peer) is not Peer or (request := Peer.request) is not Publish.request:
+        pass  # A subclass or a wrapper may override `request`, and so gets no lanes.
+    elif type(lanes := getattr(peer, "_lanes", "")) is Lanes:
+        number = _number(metadata) if is_routed else 0
+        lane = lanes.by_broker[number % lanes.partitions % lanes.brokers]
+        subject = lane.flowing
+        if subject is None or timeout != lanes.last_timeout or request is not UNTRACED_REQUEST:
+            call = Publish(peer, lanes, number, timeout)
+        else:
+            # This inlines `Publish.attempt`, which would add a fifth to the cost of a call.
+            ticket, waiter = Ticket(), None
+            ticket.lane, ticket.number = lane, number
+            ticket.serial, ticket.is_held = next(serials), False
+            lane.running.add(ticket)
+            try:
+                waiter = peer._request(subject, payload, timeout, metadata)
+                await (waiter.future or waiter)
+                return _from_bytes(waiter.unwrap(), "little")
+            except zt.Error as error:
+                call = Publish(peer, lanes, number, timeout)
+                call.take_over(ticket, began, subject, error)
+            except BaseException as cause:
+                cancel(waiter, cause)
+                raise
+            finally:
+                lane = ticket.lane
+                lane.running.discard(ticket)
+                if lane.held and not lane.running:
+                    lane.wake()
+    elif lanes != peer._local_address:
+        call = through_peer(peer, _number(metadata), timeout)
+    left, pause, deadline = timeout, PAUSE_SECONDS_MIN, None
     try:
         while True:
             try:
@@ -98,7 +128,7 @@ async def publish(
                     if call is None
                     else call.attempt(payload, metadata, left)
                 )
-                return int.from_bytes(reply, "little")
+                return _from_bytes(reply, "little")
             except TEMPORARY as error:
                 if deadline is None:  # The loop's clock is too costly to read for every message.
                     spent = monotonic() - began
@@ -114,16 +144,6 @@ async def publish(
     finally:
         if call is not None and call.is_held:
             call.release()
-
-
-def _begin(peer: zt.Peer | zt.Group, number: int, timeout: float | None) -> Publish | None:
-    """Return a call on a lane. A subclass or a wrapper gets none: it may override `request`."""
-    if type(peer) is zt.Group:
-        peer._expect_upstream_errors(may_be_from_broker)
-        return through_group(peer, number, timeout)
-    if type(peer) is zt.Peer and zt.Peer.request is Publish.request:
-        return through_peer(peer, number, timeout)
-    return None
 
 
 def _number(route: dict[str, bytes]) -> int:
@@ -259,4 +279,4 @@ def _route(key: bytes | str | None, partition: int | str | None) -> dict[str, by
         return {} if partition is None else {"partition": str(partition).encode()}
     if partition is not None:
         raise zt.ConfigurationError("give key or partition, not both")
-    return {"key": encoded(key)}
+    return {"key": key.encode() if type(key) is str else encoded(key)}

@@ -3,6 +3,7 @@
 import itertools
 import weakref
 from contextlib import asynccontextmanager, suppress
+from functools import partial, wraps
 from types import SimpleNamespace
 from unittest import mock
 
@@ -14,7 +15,8 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
-from ztransport._lanes import groups, wire
+from ztransport._broker import layouts
+from ztransport._lanes import calls, groups, wire
 from ztransport.gateway import Brokers
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
@@ -186,6 +188,20 @@ async def test_closing_the_node_ends_the_held_calls(kind):
 
 
 @pytest.mark.slow
+async def test_a_call_leaves_a_frozen_gateway_before_its_timeout(monkeypatch):
+    monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
+    async with deployed("group") as (group, site):
+        site.link.stall()
+        async with burst(group, 1, partition=1, timeout=None):
+            await until(lambda: running(*site.gateways))
+            (frozen := site.fronts[running(site.gateways[1])]).stall()
+            site.link.restore()
+            await trio.sleep(groups._SILENCE_SECONDS)
+            assert await publish(group, "jobs", b"", partition=1, timeout=2) == 1
+            frozen.restore()
+
+
+@pytest.mark.slow
 async def test_new_calls_leave_a_frozen_gateway_of_a_group(monkeypatch):
     monkeypatch.setattr(groups, "_SILENCE_SECONDS", 3_600)
     async with deployed("group") as (group, site):
@@ -326,3 +342,77 @@ def test_calls_in_an_outage_time_out_together_under_a_mock_clock():
         assert all(isinstance(one, zt.Error) for one in errors)
 
     trio.run(main, clock=(clock := trio.testing.MockClock(rate=1)))
+
+
+async def test_a_draining_broker_behind_a_second_gateway_delays_no_other():
+    async with (
+        deployed("peer") as (_, site),
+        roles.gateway(site.gateways[0].node.address, partitions=2, **SETTINGS) as front,
+        roles.client(front.node.address) as peer,
+        trio.open_nursery() as nursery,
+    ):
+        await site.even.drain(0)
+        nursery.start_soon(partial(publish, peer, "jobs", b"", timeout=None))
+        await until(lambda: peer.statistics().received.faults.messages)
+        assert await publish(peer, "jobs", b"", partition=1) == 0
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("drains", [0, 1])
+async def test_the_wait_for_a_frozen_gateway_counts_towards_a_brokers_drain_timeout(drains):
+    async with (
+        linked() as link,
+        zt.open_node(None, cluster=roles.CLUSTER, node_id="gate", tls=None, **SETTINGS) as node,
+    ):
+        async with roles.broker(drain_timeout=0.1) as broker:
+            link.server = broker.node.address
+            gateway = await node.connect(link.address)
+            await layouts._announce(gateway, layouts.Layout(1, 0, ("broker",)))
+            link.stall()
+            for _ in range(drains):
+                await broker.drain(0.1)
+        assert broker.node._drain_timeout == pytest.approx(0.05, abs=0.01)
+
+
+async def test_a_slow_broker_causes_no_faults_in_a_group():
+    async with deployed("group") as (group, site):
+        site.link.stall()
+        async with burst(group, 1, partition=1):
+            await until(lambda: running(*site.gateways))
+            await trio.sleep(groups._SILENCE_SECONDS)
+            async with burst(group, 1, partition=1):
+                await until(lambda: running(*site.gateways) == 2)
+                site.link.restore()
+        assert site.node.statistics().received.faults.messages == 0
+
+
+async def test_a_closing_group_notices_the_end_of_its_last_publish(monkeypatch):
+    monkeypatch.setattr("ztransport._group.pool.POLL_SECONDS", 3_600)
+    monkeypatch.setattr(groups, "_OPEN_SECONDS", 3_600)
+    async with deployed("group") as (group, site):
+        with mock.patch.object(site.node, "_drain_timeout", 3_600):
+            async with burst(group, 1) as offsets:
+                await group._pool.drain()
+    assert offsets == [0]
+
+
+@pytest.mark.parametrize("owner", [zt.Peer, zt.Group])
+def test_a_wrapper_that_precedes_the_import_is_not_taken_for_the_request_method(owner):
+    assert calls.unless_replaced(owner.request) is owner.request
+    for wrapper in (wraps(owner.request)(lambda: None), mock.AsyncMock()):
+        assert calls.unless_replaced(wrapper) is None
+
+
+async def test_a_call_on_an_open_lane_fails_and_is_cancelled_like_a_request():
+    async with deployed("peer") as (peer, site):
+        await publish(peer, "jobs", b"", partition=1)
+        with pytest.raises(zt.Rejected, match=r"below 2.*request 'publish'"):
+            await publish(peer, "jobs", b"", partition=3)
+        site.link.stall()
+        with trio.CancelScope() as scope:
+            async with burst(peer, 3, partition=1):
+                await until(lambda: running(*site.gateways) == 3)
+                scope.cancel()
+        assert not peer._lanes.by_broker[1].running
+        site.link.restore()
+        await until(lambda: not running(*site.gateways))

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 from contextlib import suppress
 from time import monotonic
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from ztransport._backends import base as _loop
@@ -15,7 +15,7 @@ from ztransport._core.sending import before_failing
 from ztransport._errors import DeadlineExceeded, Error, NoHandler, Overloaded, ShuttingDown
 from ztransport._group.errors import detached
 from ztransport._lanes import wire
-from ztransport._lanes.queues import Lanes, Ticket
+from ztransport._lanes.queues import Lanes, Ticket, serials
 from ztransport._ztransport import Notifier, Waiter
 from ztransport.config import check_seconds
 
@@ -26,29 +26,45 @@ if TYPE_CHECKING:
 _ATTEMPT_SECONDS: Final = 0.25
 """The time that a call must have left to be sent after a long wait in an outage."""
 
-_serials: Final = itertools.count()
+
+def unless_replaced(method: object) -> object:
+    """Return a method, or `None` if the program has replaced it before importing this module."""
+    module = method.__globals__.get("__name__", "") if type(method) is FunctionType else ""
+    return method if module.startswith("ztransport.") else None
+
+
+UNTRACED_REQUEST: Final = unless_replaced(Peer.request)
 
 
 class Publish(Ticket):
     """A call through a peer. It keeps its place between attempts, until `release`."""
 
-    __slots__ = ("_began", "_lanes", "_needs_timer", "_server")
+    __slots__ = ("_began", "_failure", "_lanes", "_needs_timer", "_server")
 
-    request: ClassVar[object] = Peer.request
+    request: ClassVar[object] = UNTRACED_REQUEST
     """The method for which an attempt stands. A program that replaces it gets no lanes."""
 
     def __init__(self, server: Any, lanes: Lanes, number: int, timeout: float | None) -> None:
         self._server, self._lanes, self.number = server, lanes, number
-        self.serial, self.is_held, self.notifier = next(_serials), False, None
-        self._node = None
+        self.serial, self.is_held, self.notifier = next(serials), False, None
+        self._node, lanes.last_timeout = None, timeout
+        self._failure: list[Error] | None = None
         if type(timeout) is not float:
             timeout = math.inf if timeout is None else check_seconds("timeout", timeout)
         self._began = monotonic()
         self.deadline = self._began + timeout
         # A timer costs more than the request. If all earlier calls end sooner, they wake this one.
-        self._needs_timer = self.deadline < lanes.last_deadline
-        if self.deadline > lanes.last_deadline:
-            lanes.last_deadline = self.deadline
+        self._needs_timer = timeout < lanes.timeout_max
+        if timeout > lanes.timeout_max:
+            lanes.timeout_max = timeout
+
+    def take_over(self, ticket: Ticket, began: float, subject: str, error: Error) -> None:
+        """Continue a call that was sent with a bare ticket. The next `attempt` deals with it."""
+        self.lane, self.serial = ticket.lane, ticket.serial
+        self.deadline -= self._began - began
+        self._began = began
+        if not self._note_failure(self._server, subject, error):
+            self._failure = [error]
 
     async def attempt(
         self, payload: Payload, metadata: Metadata | None, timeout: float | None
@@ -56,6 +72,8 @@ class Publish(Ticket):
         """Wait for the call's turn, and send it. This raises like `Peer.request`."""
         peer, lanes, left = self._server, self._lanes, timeout
         try:
+            if self._failure:
+                raise self._failure.pop()  # A variable would form a cycle with the traceback.
             while True:
                 self.lane = lane = lanes.by_broker[self.number % lanes.partitions % lanes.brokers]
                 if (subject := lane.flowing) is not None:
@@ -73,9 +91,8 @@ class Publish(Ticket):
                 except Error as error:
                     if not self._note_failure(peer, subject, error):
                         raise
-                except BaseException:
-                    if waiter is not None:
-                        waiter.cancel()
+                except BaseException as cause:
+                    cancel(waiter, cause)
                     raise
                 else:
                     return reply
@@ -219,6 +236,14 @@ class Publish(Ticket):
         if self._node is None and (node := self._own_node()) and not node._is_draining:
             node._count_handlers(1)
             self._node = node
+
+
+def cancel(waiter: Waiter | None, cause: BaseException) -> None:
+    """End a request whose task has stopped waiting for it."""
+    if waiter is not None:
+        if type(cause) is RuntimeError:
+            waiter.throw(cause)  # It explains a future that belongs to another loop.
+        waiter.cancel()
 
 
 def _is_outage(error: Error) -> bool:

@@ -11,7 +11,7 @@ from ztransport._errors import DeadlineExceeded, Error
 from ztransport._group.calls import Call, abandon, ask, begin, frozen
 from ztransport._group.group import Group
 from ztransport._lanes import wire
-from ztransport._lanes.calls import Publish, can_wait
+from ztransport._lanes.calls import Publish, can_wait, unless_replaced
 from ztransport._lanes.queues import Lanes
 from ztransport.config import Limits
 
@@ -26,7 +26,7 @@ _OPEN_SECONDS: Final = 1.0
 _SILENCE_SECONDS: Final = 0.1
 """After this long without a reply, a group's gateway must answer a probe to get more calls."""
 
-_SHORT_SILENCE_SECONDS: Final = 0.01
+_SHORT_SILENCE_SECONDS: Final = 0.002
 _FEW_CALLS: Final = 128
 """A lane with fewer running calls is in no burst. It allows only the short silence, beyond two
 round trips, because each call that follows them to a frozen gateway has an unknown outcome.
@@ -44,7 +44,7 @@ class GroupPublish(Publish):
     __slots__ = ("_open_seconds", "_retries", "_timeout")
 
     _server: Group
-    request = Group.request
+    request = unless_replaced(Group.request)
 
     async def attempt(  # noqa: C901, PLR0915 - the hot path, in one frame
         self, payload: Payload, metadata: Metadata | None, timeout: float | None
@@ -63,7 +63,16 @@ class GroupPublish(Publish):
                 raise self._call.final(pool.closed_error())
             while True:
                 self.lane = lane = lanes.by_broker[self.number % lanes.partitions % lanes.brokers]
-                if not lane.held and (subject := self._subject()) is not None:
+                if (
+                    (subject := lane.flowing) is not None
+                    and lane.running
+                    and (replica := lane.replica) is not None
+                    and monotonic() - lane.active_at < _SHORT_SILENCE_SECONDS
+                    and replica.peer is not None
+                    and not replica.is_ejected
+                ):
+                    lane.running.add(self)  # The usual case of `_subject`, without its calls.
+                elif not lane.held and (subject := self._subject()) is not None:
                     lane.running.add(self)
                     lane.flowing = None if lane.outage else subject
                 else:
@@ -83,9 +92,14 @@ class GroupPublish(Publish):
                             raise
                 except BaseException as cause:
                     abandon(pool, replica, waiter, cause)
+                    if waiter is not None and type(cause) is RuntimeError:
+                        waiter.throw(cause)  # It explains a future that belongs to another loop.
                     raise
                 else:
-                    self.lane.outage, self.lane.active_at = None, monotonic()
+                    lane, now = self.lane, monotonic()
+                    lane.outage, lane.active_at, lane.round_trip = None, now, now - self._began
+                    if lane.held:
+                        lane.wake()
                     if replica.failures:
                         pool.balancer.succeeded(replica)
                     return reply
@@ -99,6 +113,8 @@ class GroupPublish(Publish):
             raise
         finally:
             pool.running -= 1
+            if self._server._pool.is_closing:
+                pool.changed.notify()
             if self._node is not None:
                 self.release_drain()
 
@@ -153,6 +169,9 @@ class GroupPublish(Publish):
         if replica is None or not self._is_silent(monotonic()):
             await self._sleep(_SILENCE_SECONDS)
             return
+        await self._sleep(_POLL_SECONDS)  # Most late replies arrive now, and save the probe.
+        if self.lane is not lane or not lane.running or not self._is_silent(monotonic()):
+            return
         self._server._pool.probe(replica)
         while replica.is_probed and self.lane is lane and lane.running:
             await self._sleep(_POLL_SECONDS)
@@ -167,7 +186,10 @@ class GroupPublish(Publish):
         # Beyond the window, calls are not sent yet. They will fail over, and must stay ahead.
         has_sent_all = len(self.lane.running) <= Limits.request_window_count
         is_unread = replica.peer is not None and replica.peer._has_unread_input
-        return has_sent_all and not replica.is_responsive and not is_unread
+        # A call with a short timeout cannot wait for the probe to fail.
+        patience = max((self.deadline - self._began) / 2, _SILENCE_SECONDS)
+        is_frozen = not replica.is_responsive or monotonic() - self.lane.active_at > patience
+        return has_sent_all and is_frozen and not is_unread
 
     async def _open(self) -> None:
         call, pool = self._call, self._server._pool
@@ -201,7 +223,7 @@ class GroupPublish(Publish):
 
 def through_group(group: Group, number: int, timeout: float | None) -> Publish | None:
     """Return a call on the group's lanes, or `None` if it must do without."""
-    if getattr(group.request, "__func__", None) is not GroupPublish.request:
+    if getattr(group.request, "__func__", group) is not GroupPublish.request:
         return None
     if (lanes := _lanes.get(group)) is None:
         if group._pool.is_grpc or not group._pool.is_real_time or not can_wait(timeout):

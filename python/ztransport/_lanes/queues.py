@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from bisect import bisect_left, insort
 from collections import defaultdict, deque
 from operator import attrgetter
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
     from ztransport._errors import Error
     from ztransport._group.replica import Replica
     from ztransport._ztransport import Notifier
+
+serials: Final = itertools.count()
 
 _SERIAL: Final = attrgetter("serial")
 
@@ -78,7 +81,7 @@ class Lane:
         self.active_at = 0.0
         """When that gateway was chosen, or has last replied."""
         self.round_trip = 0.0
-        """The seconds that a group's gateway has last taken to open the lane."""
+        """The seconds that a group's gateway has last taken to open the lane, or for a call."""
         self._batch, self._last_woken = _BATCH_MAX, -1
 
     def wake(self) -> None:
@@ -106,8 +109,10 @@ class Lanes:
     def __init__(self) -> None:
         self.partitions = self.brokers = 1
         self.by_broker: defaultdict[int, Lane] = defaultdict(Lane)
-        self.last_deadline = 0.0
-        """The latest deadline of any call so far."""
+        self.timeout_max = 0.0
+        """The longest timeout of any call so far."""
+        self.last_timeout: float | None = 0.0
+        """The latest timeout that `timeout_max` includes."""
 
     def arrange(self, partitions: int, brokers: int, source: Replica | None) -> None:
         """Move all calls to the lanes of a layout, if it is new. Those lanes are not open yet."""
