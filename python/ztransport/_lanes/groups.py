@@ -32,6 +32,9 @@ _FEW_CALLS: Final = 128
 round trips, because each call that follows them to a frozen gateway has an unknown outcome.
 """
 
+_CALL_SECONDS: Final = 0.0001
+"""Extends the short silence for each running call: a program that begins a burst reads no reply."""
+
 _POLL_SECONDS: Final = 0.005
 """The interval of checks for the result of that probe, which no event reports."""
 
@@ -98,8 +101,8 @@ class GroupPublish(Publish):
                 else:
                     lane, now = self.lane, monotonic()
                     lane.outage, lane.active_at, lane.round_trip = None, now, now - self._began
-                    if lane.held:
-                        lane.wake()
+                    if lane.held and (first := lane.held[0].notifier):
+                        first.notify()  # It may wait for the end of a silence.
                     if replica.failures:
                         pool.balancer.succeeded(replica)
                     return reply
@@ -160,8 +163,9 @@ class GroupPublish(Publish):
         lane = self.lane
         if (silence := now - lane.active_at) < _SHORT_SILENCE_SECONDS:
             return False
-        is_late = silence > _SHORT_SILENCE_SECONDS + 2 * lane.round_trip
-        return silence > _SILENCE_SECONDS or (is_late and len(lane.running) < _FEW_CALLS)
+        count = len(lane.running)
+        is_late = silence > _SHORT_SILENCE_SECONDS + count * _CALL_SECONDS + 2 * lane.round_trip
+        return silence > _SILENCE_SECONDS or (is_late and count < _FEW_CALLS)
 
     async def _wait_for_running(self) -> None:
         """Wait for the running calls, or leave them behind if their gateway is frozen."""
@@ -173,23 +177,24 @@ class GroupPublish(Publish):
         if self.lane is not lane or not lane.running or not self._is_silent(monotonic()):
             return
         self._server._pool.probe(replica)
+        probed_at = monotonic()
         while replica.is_probed and self.lane is lane and lane.running:
             await self._sleep(_POLL_SECONDS)
             if not self._is_silent(monotonic()):
                 return
-            if self._may_leave(replica):
+            if self._may_leave(replica, probed_at):
                 lane.running.clear()
                 lane.replica = None
         lane.active_at = monotonic()
 
-    def _may_leave(self, replica: Replica) -> bool:
+    def _may_leave(self, replica: Replica, probed_at: float) -> bool:
         # Beyond the window, calls are not sent yet. They will fail over, and must stay ahead.
         has_sent_all = len(self.lane.running) <= Limits.request_window_count
         is_unread = replica.peer is not None and replica.peer._has_unread_input
         # A call with a short timeout cannot wait for the probe to fail.
         patience = max((self.deadline - self._began) / 2, _SILENCE_SECONDS)
-        is_frozen = not replica.is_responsive or monotonic() - self.lane.active_at > patience
-        return has_sent_all and is_frozen and not is_unread
+        is_overdue = replica.is_probed and monotonic() - probed_at > patience
+        return has_sent_all and (is_overdue or not replica.is_responsive) and not is_unread
 
     async def _open(self) -> None:
         call, pool = self._call, self._server._pool
