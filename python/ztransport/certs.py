@@ -7,12 +7,14 @@ are readable only by their owner.
 from __future__ import annotations
 
 import datetime
+import errno
 import ipaddress
 import os
 import re
+import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
@@ -55,6 +57,7 @@ class Leaf:
         """Write ``name``.chain.pem and ``name``.key.pem into ``directory``; the key with mode 0600.
 
         Files of these names are replaced by renaming, so a running node never reads half of one.
+        A chain that cannot be replaced that way, such as a bind mount, is overwritten.
         """
         chain, key = directory / f"{name}.chain.pem", directory / f"{name}.key.pem"
         _write_pair(chain, self.chain_pem, key, self.key_pem)
@@ -172,19 +175,37 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def _write_pair(public: Path, public_pem: bytes, key: Path, key_pem: bytes) -> None:
-    """Write certificates and their key to new files, and then rename both into place.
+    """Write certificates and their key.
 
-    The certificates keep their file's mode, owner and symbolic link. The key inherits nothing,
-    because other users may have had access to the old file.
+    The key always gets a new file, because other users may have had access to the old one.
     """
-    public = public.resolve()
-    with _staged(public, public_pem, 0o666) as new_public, _staged(key, key_pem, 0o600) as new_key:
-        with suppress(FileNotFoundError, PermissionError):
-            old = public.stat()
-            new_public.chmod(old.st_mode & 0o777)
-            os.chown(new_public, old.st_uid, old.st_gid)
-        new_public.replace(public)
+    with _staged(key, key_pem, 0o600) as new_key:
+        if not _replace_by_renaming(Path(os.path.realpath(public)), public_pem):
+            public.write_bytes(public_pem)
         new_key.replace(key)
+
+
+def _replace_by_renaming(path: Path, content: bytes) -> bool:
+    """Rename a new file into place, with the old one's owner, mode and ACL.
+
+    Returns `False` if no new file can stand for the old one: that is a mount point, has hard links,
+    belongs to another user or is in a read-only folder.
+    """
+    old = path.stat() if path.exists() else None
+    if old is not None and (old.st_nlink > 1 or not path.is_file()):
+        return False
+    try:
+        with _staged(path, content, 0o666) as new:
+            if old is not None:
+                shutil.copystat(path, new)
+                new.touch()  # Programs that watch the file need a new modification time.
+                os.chown(new, old.st_uid, old.st_gid)
+            new.replace(path)
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise  # Writing in place could destroy the old content.
+        return False
+    return True
 
 
 @contextmanager

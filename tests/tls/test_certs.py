@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import datetime
+import errno
+import os
 import ssl
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -81,6 +84,43 @@ def test_a_chain_is_renamed_into_place_and_keeps_its_mode_and_link(authority, tm
         assert reader.read() == old.chain_pem
     assert (target.read_bytes(), target.stat().st_mode & 0o777) == (new.chain_pem, 0o640)
     assert set(tmp_path.iterdir()) == {chain, key, target}
+
+
+def test_a_renewed_chain_reaches_its_hard_links(authority, tmp_path) -> None:
+    chain, _ = authority.issue(["old"]).write(tmp_path, "node")
+    (link := tmp_path / "link").hardlink_to(chain)
+    (new := authority.issue(["new"])).write(tmp_path, "node")
+    assert link.read_bytes() == new.chain_pem
+
+
+def test_a_renewed_chain_keeps_its_extended_attributes_but_not_its_age(authority, tmp_path) -> None:
+    chain, _ = authority.issue(["old"]).write(tmp_path, "node")
+    try:
+        os.setxattr(chain, "user.label", b"web")
+    except OSError:
+        pytest.skip("this file system has no extended attributes")
+    os.utime(chain, (0, 0))
+    authority.issue(["new"]).write(tmp_path, "node")
+    assert os.getxattr(chain, "user.label") == b"web"
+    assert chain.stat().st_mtime > 0
+
+
+@pytest.mark.parametrize("code", [errno.EPERM, errno.EDQUOT])
+def test_a_chain_of_another_owner_is_overwritten_unless_space_is_short(
+    code, authority, tmp_path, monkeypatch
+) -> None:
+    def refuse(*_):
+        raise OSError(code, os.strerror(code))
+
+    old, new = authority.issue(["old"]), authority.issue(["new"])
+    chain, key = old.write(tmp_path, "node")
+    monkeypatch.setattr(os, "chown", refuse)
+    expected = new if code == errno.EPERM else old
+    with chain.open("rb") as reader:
+        with nullcontext() if expected is new else pytest.raises(OSError, match="uota"):
+            new.write(tmp_path, "node")
+        assert (reader.read(), key.read_bytes()) == (expected.chain_pem, expected.key_pem)
+    assert set(tmp_path.iterdir()) == {chain, key}
 
 
 def test_a_leafs_repr_omits_its_private_key(authority: certs.Authority) -> None:
