@@ -47,13 +47,14 @@ TABLE = {
     "slow": (outage(slowdown=5), Expected(may_pause=3.5, failed_share=0.05)),
     "full": (outage(queue=0), Expected()),
     "without a health service": (outage(has_health_service=False, queue=0), Expected()),
-    "shedding": (outage(shed=0.5), Expected(may_pause=4.1)),
+    # The edge avoids a server only after two callers have failed there, so it gets more calls.
+    "shedding": (outage(shed=0.5), Expected(may_pause=4.1, failed_share=1.1)),
     "failing at once": (outage(status=Status.UNAVAILABLE), Expected()),
     "exhausted": (outage(status=Status.RESOURCE_EXHAUSTED), Expected()),
-    "down": (outage(is_down=True), Expected(1.1, 2.1, failed_share=0.3)),
+    "down": (outage(is_down=True), Expected(1.1, 1.1, failed_share=0.3)),
     "frozen": (outage(is_frozen=True), Expected(4.1, 8.1, failed_share=0.3)),
     "flapping": (Situation(FLAPS), Expected(may_pause=2.5)),
-    "recovering": (Situation(LOST_CHECK), Expected(1.1, 2.1, failed_share=0.3)),
+    "recovering": (Situation(LOST_CHECK), Expected(1.1, 1.1, failed_share=0.3)),
 }
 
 ROWS = [Row(*each) for each in itertools.product([False, True], [1, 2, 3], [0.5, 0.9, 1.2])]
@@ -100,3 +101,19 @@ def test_servers_leave_and_return_in_time_and_no_more_calls_fail_than_by_round_r
                 if not is_timely(changes, row, expected if number < row.affected else Expected()):
                     wrong.append(f"{title}: server {number} leaves and returns at {changes}")
     assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.parametrize("front", [edge, group])
+def test_a_server_that_stops_behind_a_sidecar_leaves_while_it_finishes_its_calls(front):
+    states = {10.5: State(is_down=True, is_stopping=True)}
+    situation = Situation(states, workers=100, call_seconds=8, timeout=20)
+    (left_at,) = simulate(front, situation, Row(True, 1, 0.5), "few").changes["a"]
+    assert left_at < 12.1
+
+
+@pytest.mark.parametrize("front", [edge, group])
+def test_nearly_idle_servers_stay_in_service_if_the_checks_of_all_hang(front):
+    situation = Situation({BEGIN: State(loses_checks=True)}, seconds=200)
+    for changes in simulate(front, situation, Row(True, 3, 0.01), "few").changes.values():
+        assert len(changes) % 2 == 0
+        assert all(each < 20 for each in changes)

@@ -163,6 +163,21 @@ async def test_a_refused_check_does_not_count_after_an_answer(
             assert verdicts(opened, address) == [verdict]
 
 
+async def test_an_open_stream_of_a_group_does_not_excuse_a_refused_check(monkeypatch):
+    monkeypatch.setattr(health, "ANSWER_SECONDS", 2 * HANG_SECONDS)
+    checks = [Request.echo]
+    with scripted(event, check=lambda request: checks[-1](request)) as (address, _):
+        async with (
+            open_node(TrioBackend(), None) as node,
+            zt.open_group(node, address, protocol="grpc") as group,
+            group.open_stream(PLACE, MESSAGE, timeout=None) as stream,
+        ):
+            stream.finish()
+            assert await anext(stream) == MESSAGE
+            checks.append(ending(502))
+            await until(lambda: group._pool.replicas[address].health == "unavailable")
+
+
 async def test_an_upstream_that_answers_nothing_leaves_until_a_new_check_passes(
     monkeypatch, caplog
 ):
@@ -199,7 +214,7 @@ def test_every_unanswered_check_is_replaced_but_ever_later(is_down, has_calls, a
 def test_messages_of_old_streams_show_that_a_server_is_not_frozen_but_are_no_answers():
     (activity := health.Activity()).check_began(0)
     activity.count_stream_messages(5, 1)
-    assert not activity.is_answering(5, with_streams=False)
+    assert not activity.is_answering(5)
     activity.count_stream_messages(9, 1)
     assert [activity.while_unanswered(now, "serving") for now in (11, 12)] == ["serving", "stalled"]
 

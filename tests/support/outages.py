@@ -42,6 +42,8 @@ class State(NamedTuple):
     status: Status | None = None
     """The status with which every call ends at once, while checks pass."""
     is_down: bool = False
+    is_stopping: bool = False
+    """Whether a server that is down still finishes the calls that it has accepted."""
     is_frozen: bool = False
     loses_checks: bool = False
     has_health_service: bool = True
@@ -130,7 +132,8 @@ class Server:
         if self.state.is_frozen:
             self._postponed.append((self._finish, waiter))
             return
-        waiter.end(zt.Rejected(Status.UNAVAILABLE) if self.state.is_down else SERVING)
+        is_lost = self.state.is_down and not self.state.is_stopping
+        waiter.end(zt.Rejected(Status.UNAVAILABLE) if is_lost else SERVING)
         self._idle += 1
         self._work()
 

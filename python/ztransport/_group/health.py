@@ -44,6 +44,9 @@ FIRST_REPLY_SECONDS: Final = 0.5
 ANSWER_SECONDS: Final = 1.0
 """For this long after a server has answered a call, a refusal only shows that its proxy is full."""
 
+REFUSALS_MIN: Final = 5
+"""How many calls in a row must be refused to show that a server accepts none."""
+
 STALL_SECONDS: Final = 6.0
 """How long a server may send nothing while a check waits, before it counts as stalled."""
 
@@ -139,6 +142,15 @@ class Activity:
         self.answered_at = self._streamed_at = self._check_began_at = -math.inf
         self._waiting_since = -math.inf
         """The start of the outstanding check, or of the first of those that it has replaced."""
+        self._refused = self._refused_in_a_row = 0
+        self._refused_at = -math.inf
+        self.refuses_all_calls = False
+        """Whether all calls between two refused checks were refused too. A server that is stopping
+        still answers old calls, but unlike a full one, it accepts no new ones in their place.
+        """
+        self._counts_at_refusal: tuple[int, int] | None = None
+        """The accepted and the refused calls at the first of those checks; `None` once one passes.
+        """
         self._stream_messages = 0
         self._stall_seconds = STALL_SECONDS
         self._lost_seconds = 0.0
@@ -149,10 +161,41 @@ class Activity:
             self._streamed_at = now
         self._stream_messages = count
 
-    def is_answering(self, now: float, *, with_streams: bool) -> bool:
-        """Whether the server has just answered a call."""
-        last = max(self.answered_at, self._streamed_at) if with_streams else self.answered_at
-        return now - last < ANSWER_SECONDS
+    def is_answering(self, now: float) -> bool:
+        """Whether the server has just answered a call.
+
+        Messages of open streams do not count, because a server that is stopping sends them too.
+        """
+        return now - self.answered_at < ANSWER_SECONDS
+
+    def is_only_full(self, now: float) -> bool:
+        """Whether a server whose check was refused still accepts and answers calls."""
+        return self.is_answering(now) and not self.refuses_all_calls
+
+    def note_refusal(self, now: float) -> None:
+        """Count a call that has ended as if a proxy had refused it."""
+        if self._refused_at < self.answered_at:
+            self._refused_in_a_row = 0
+        self._refused_at = now
+        self._refused_in_a_row += 1
+        self._refused += 1
+
+    def seconds_until_check(self, now: float, running: int) -> float:
+        """Return the pause before the next check of a server that is in service.
+
+        A proxy that holds no calls, or refuses far more than it holds, has probably lost its
+        server. That is checked again as soon as its last answer is too old to excuse a refusal.
+        """
+        in_a_row = self._refused_in_a_row if self._refused_at >= self.answered_at else 0
+        seems_full = in_a_row < REFUSALS_MIN * running
+        if self._counts_at_refusal is None or seems_full or not self.is_answering(now):
+            return CHECK_SECONDS
+        return min(CHECK_SECONDS, self.answered_at + ANSWER_SECONDS - now)
+
+    @property
+    def loses_checks(self) -> bool:
+        """Whether a check was replaced for lack of a reply, and none has had one since."""
+        return self._lost_seconds > 0
 
     def while_unanswered(self, now: float, before: Health | None) -> Health:
         """Judge a server whose check waits on a live connection, given its last verdict."""
@@ -174,6 +217,16 @@ class Activity:
         """Note that a check has had a reply or a refusal."""
         self._stall_seconds = max(STALL_SECONDS, STALL_DECAY * self._stall_seconds)
         self._lost_seconds = 0.0
+
+    def count_calls(self, sent: int, found: Health) -> None:
+        """Update `refuses_all_calls` at the end of a check, given the total of calls."""
+        if found != "unavailable":
+            self._counts_at_refusal, self.refuses_all_calls = None, False
+            return
+        accepted = sent - self._refused
+        if self._counts_at_refusal is None or accepted > self._counts_at_refusal[0]:
+            self._counts_at_refusal = accepted, self._refused
+        self.refuses_all_calls = self._refused - self._counts_at_refusal[1] >= REFUSALS_MIN
 
     def gives_up_check(self, now: float, *, is_down: bool, has_calls: bool) -> bool:
         """Decide whether to replace the outstanding check."""

@@ -111,7 +111,8 @@ class Pool:
         """The log for outages and ejections; `None` if the pool's owner logs them itself."""
         self.is_shared = False
         """Whether the calls are those of other programs, as at the edge. Their failures then affect
-        no replica, because any client could cause them. The owner reports the answers to streams.
+        no replica, because any client could cause them. The owner reports refused calls, and the
+        answers to streams.
         """
         self.is_upstream_error: Callable[[Error], bool] = lambda _: False
         """Whether an error may be that of a server behind the peer, and so ejects nobody."""
@@ -159,8 +160,8 @@ class Pool:
                 if not self.is_closed:
                     restart = partial(self.keep_running, function, *arguments, is_joined=is_joined)
                     self.cancelled.append(restart)
-                    if self.running or self.is_closing:
-                        self.resume()
+                    # Calls that were cancelled with this task must end first, and so not count.
+                    asyncio.get_running_loop().call_later(POLL_SECONDS, self._resume_if_used)
                 raise
 
         if is_joined:
@@ -172,6 +173,10 @@ class Pool:
         """Restart the tasks that the program has cancelled."""
         while self.cancelled:
             self.cancelled.pop()()
+
+    def _resume_if_used(self) -> None:
+        if self.running or self.is_closing:
+            self.resume()
 
     def update(self, targets: Mapping[str, Target]) -> None:
         """Dial the targets that are new, and remove the replicas that are no longer among them."""
@@ -312,18 +317,16 @@ class Pool:
             replica.activity.was_only_busy(self.now())
         # A server that is in service stays unavailable. Otherwise a proxy that refuses all checks
         # would make it flap with the traffic.
-        if is_stalled or replica.is_unhealthy:
+        if is_stalled or (replica.is_unhealthy and not replica.activity.refuses_all_calls):
             self._note_health(replica, "serving")
-
-    def _is_answering(self, replica: Replica) -> bool:
-        # A group does not see which message of a stream is the first, so each counts as an answer.
-        return replica.activity.is_answering(self.now(), with_streams=not self.is_shared)
 
     def report(self, replica: Replica, error: Error) -> None:
         """Update a replica's counters and health after a call to it has failed."""
         if self.is_grpc and not self.is_shared:
             replica.is_failing |= health.is_server_error(error)
-            if health.is_answer(error):
+            if health.is_unavailable(error):
+                replica.activity.note_refusal(self.now())
+            elif health.is_answer(error):
                 self.succeeded(replica)
         if isinstance(error, Rejected) and not error.retry_safe:
             # A rejection comes from the application, so the peer works.
@@ -341,7 +344,7 @@ class Pool:
             self.probe(replica)  # This ejects the peer if it is the one that is frozen.
         if self.is_grpc and health.is_unavailable(error):
             # A full proxy holds other calls, whereas one whose server is down fails them all.
-            is_excused = replica.running > 1 and self._is_answering(replica)
+            is_excused = replica.running > 1 and replica.activity.is_answering(self.now())
         if isinstance(error, PEER_FAILURES) and not is_excused and not self.is_shared:
             self._count_failure(replica, error)
 
@@ -429,6 +432,7 @@ class Pool:
         has_calls = replica.running > 0 or self._is_used(check.peer, with_streams=with_streams)
         if replica.activity.gives_up_check(now, is_down=replica.is_down, has_calls=has_calls):
             check.cancel()
+            self._review_doubtful()
         return replica.activity.while_unanswered(now, replica.health)
 
     async def _run_check(
@@ -438,11 +442,16 @@ class Pool:
             await check.run(metadata)
         if replica.check is check:
             replica.check = None
-        if check.found is not None:
-            replica.activity.check_ended()
+        if check.found is None:
+            return
+        had_lost_checks = replica.activity.loses_checks
+        replica.activity.check_ended()
+        replica.activity.count_calls(replica.calls, check.found)
         # A proxy may fail the check only at its own timeout, when nobody waits for the result.
-        if check.found is not None and replica.is_connected and check.peer._takes_calls:
+        if replica.is_connected and check.peer._takes_calls:
             self._note_health(replica, check.found)
+        if had_lost_checks:
+            self._review_doubtful()
 
     @contextmanager
     def _checking(self, peer: Peer) -> Iterator[None]:
@@ -464,10 +473,14 @@ class Pool:
                 found = await self._check(replica, share * health.REPLY_SECONDS)
                 if found is not None and replica.peer is peer:
                     self._note_health(replica, found)
-            await self.sleep((health.DOWN_SHARE if replica.is_down else 1) * health.CHECK_SECONDS)
+            if replica.is_down:
+                await self.sleep(health.DOWN_SHARE * health.CHECK_SECONDS)
+            else:
+                await self.sleep(replica.activity.seconds_until_check(self.now(), replica.running))
 
     def _note_health(self, replica: Replica, found: health.Health) -> None:
-        if found == "unavailable" and replica.health == "serving" and self._is_answering(replica):
+        is_only_full = found == "unavailable" and replica.activity.is_only_full(self.now())
+        if is_only_full and replica.health == "serving":
             found = "serving"
         is_new, replica.health = found != replica.health, found
         if found not in health.DOUBTFUL:
@@ -476,20 +489,25 @@ class Pool:
             replica.is_responsive = True  # If failed calls have ejected it, it may get its trial.
         if is_new:
             self._review_doubtful()
-            self.changed.notify()
 
     def _review_doubtful(self) -> None:
         """Keep doubtful servers out of service while another is serving, and otherwise use them.
 
-        A serving one that reconnects still counts.
+        A serving one that reconnects still counts. One whose own checks hang is no better than a
+        stalled one: if all checks hang, the first server to answer would otherwise get all calls.
         """
         replicas = self.replicas.values()
-        has_serving = any(
-            each.health == "serving" and (each.is_connected or each.is_pending) for each in replicas
-        )
+        serving = [
+            each
+            for each in replicas
+            if each.health == "serving" and (each.is_connected or each.is_pending)
+        ]
+        has_checked = any(not each.activity.loses_checks for each in serving)
         for replica in [each for each in replicas if each.health in health.DOUBTFUL]:
-            is_new = has_serving != replica.is_unhealthy
-            self._apply_health(replica, is_healthy=not has_serving, is_new=is_new)
+            has_better = has_checked if replica.health == "stalled" else bool(serving)
+            is_new = has_better != replica.is_unhealthy
+            self._apply_health(replica, is_healthy=not has_better, is_new=is_new)
+        self.changed.notify()
 
     def _apply_health(self, replica: Replica, *, is_healthy: bool, is_new: bool) -> None:
         replica.ejections += not is_healthy and not replica.is_ejected

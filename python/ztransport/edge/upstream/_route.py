@@ -18,7 +18,7 @@ from ztransport._errors import (
     Rejected,
 )
 from ztransport._group import calls as group
-from ztransport._group.health import is_answer
+from ztransport._group.health import is_answer, is_unavailable
 from ztransport._ztransport import GRPC_RETRIES_MAX
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Route
@@ -219,6 +219,8 @@ class UpstreamRoute(Route[Attempts]):
         """Return an upstream's status unchanged, and choose one for any other error."""
         if is_answer(error):
             self._upstreams.answered(call)
+        elif is_unavailable(error):
+            self._upstreams.refused(call)
         is_rejection = isinstance(error, Rejected) and error.code in _BROKER_REJECTIONS
         if is_rejection and call.method in ZEEBE_METHODS:
             self._upstreams.load.succeeded(call)

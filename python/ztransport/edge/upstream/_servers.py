@@ -57,6 +57,11 @@ class Upstreams:
         if replica := self.pool.replicas.get(str(call.details["upstream"])):
             self.pool.succeeded(replica)
 
+    def refused(self, call: Call) -> None:
+        """Count a call that has ended as if a proxy had refused it."""
+        if replica := self.pool.replicas.get(str(call.details["upstream"])):
+            replica.activity.note_refusal(self.pool.now())
+
     def problems(self, name: str) -> dict[str, str]:
         """Return for each address of an upstream why it is down, or ``""`` if it is up."""
         if not (addresses := self._names.targets[name]):
