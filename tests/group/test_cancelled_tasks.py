@@ -1,6 +1,7 @@
 """An asyncio program that cancels all tasks can still make its last calls."""
 
 import asyncio
+from contextlib import ExitStack
 
 import pytest
 
@@ -30,6 +31,16 @@ async def test_a_group_keeps_its_connection_and_no_task():
         assert len(asyncio.all_tasks()) == 1
         assert await group.request("who", b"") == b"a"
         assert group.peers == before
+
+
+async def test_calls_that_are_cancelled_too_restart_no_task():
+    async with replicas(ASYNCIO, "a") as (group, node):
+        held = []
+        node.handle("who", lambda message: held.append(message.defer()))
+        calls = [asyncio.create_task(group.request("who", b"")) for _ in range(30)]
+        await until(lambda: len(held) == len(calls))
+        await cancel_others()
+        await until(lambda: len(asyncio.all_tasks()) == 1)
 
 
 @pytest.mark.parametrize("method", ["request", "send", "request_all", "publish"])
@@ -94,3 +105,36 @@ async def test_grpc_clients_still_call_and_reconnect():
                 async with caller.open_stream("a.B/C", b"y", timeout=HANG_SECONDS) as stream:
                     stream.finish()
                     assert [each async for each in stream] == [b"y"]
+
+
+async def test_a_stream_whose_retry_is_cancelled_raises_the_refusal():
+    with ExitStack() as listening:
+        address, server = listening.enter_context(scripted(lambda _: b""))
+        async with (
+            asyncio.timeout(HANG_SECONDS),
+            open_node(ASYNCIO, None) as node,
+            zt.open_group(node, address, protocol="grpc") as group,
+            group.open_stream("a.B/C", b"x", timeout=None) as stream,
+        ):
+            stream.finish()
+            await until(lambda: server)
+            listening.close()  # The retry will wait for a connection.
+            server.send(server[0], server[0].goaway(is_processed=False))
+            await until(lambda: group.statistics()[address].retries)
+            await cancel_others()
+            with pytest.raises(zt.ShuttingDown) as caught:
+                await anext(stream)
+            assert caught.value.retry_safe
+
+
+@pytest.mark.slow
+async def test_a_node_still_reloads_its_tls_files_and_keeps_no_task(authority, tmp_path):
+    chain, key = authority.issue(["127.0.0.1"]).write(tmp_path, "node")
+    tls = zt.TLSConfig(certificate_chain_path=chain, private_key_path=key)
+    async with open_node(ASYNCIO, tls=tls) as node:
+        await asyncio.sleep(0)
+        for before in range(2):
+            await cancel_others()
+            authority.issue(["127.0.0.1"]).write(tmp_path, "node")
+            await until(lambda before=before: node.statistics().tls_reloads > before)
+            await until(lambda: len(asyncio.all_tasks()) == 1)

@@ -6,6 +6,7 @@ second.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import errno
 import functools
@@ -13,14 +14,14 @@ import logging
 import math
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from ztransport._backends.base import Driver, Loader
 from ztransport._core import expiry
 from ztransport._core.admission import Admission
-from ztransport._core.watcher import WRITTEN_SECONDS, Watcher, stamps, until
+from ztransport._core.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Watcher, stamps, until
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import Material, NodeCore
 from ztransport.security import TLSConfig, _FileOf
@@ -65,6 +66,7 @@ class Rotation:
         wrapped = tls._with_functions(self._wrap)
         self._wrapped = wrapped if self._functions else tls
         self._refused: str | None = None
+        self._is_polling = False
         self.admission = Admission(tls)
 
     def _wrap(self, function: Callable[[], object], file_of: _FileOf) -> _Function:
@@ -176,6 +178,18 @@ class Rotation:
             with contextlib.suppress(Exception):
                 await self.reload(self.look, loader, node)
 
+    async def poll(self, loader: Loader, node: NodeCore) -> None:
+        """Reload the TLS files if they have changed, unless the previous poll is still running."""
+        if self._is_polling:
+            return
+        self._is_polling = True
+        try:
+            with contextlib.suppress(Exception):  # `reload` has logged and counted it.
+                if await loader.run(self._is_ready):
+                    await self.reload(self.look, loader, node)
+        finally:
+            self._is_polling = False
+
 
 def _owner(node: NodeCore | None) -> str:
     return "the token endpoint" if node is None else f"node {node.node_id!r}"
@@ -212,6 +226,8 @@ class Rotating(NodeCore):
     _companion: tuple[str, Rotating] | None
     _driver: Driver
     _loader: Loader
+    _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
+    _is_closed: bool
 
     async def reload_tls(self) -> None:
         """Reload the certificates, key, trust and revocation lists.
@@ -241,7 +257,21 @@ class Rotating(NodeCore):
 
     async def _rotate(self) -> None:
         assert self._rotation is not None
-        await self._rotation.keep_current(self._loader, self)
+        try:
+            await self._rotation.keep_current(self._loader, self)
+        except asyncio.CancelledError:
+            if not self._is_closed:
+                asyncio.get_running_loop().call_later(CHECK_SECONDS, self._poll_files)
+            raise
+
+    def _poll_files(self) -> None:
+        """Watch the files from a timer, because an asyncio program has cancelled all tasks.
+
+        A lasting task would block a program that waits until no task is left.
+        """
+        if self._rotation is not None and not self._is_closed:
+            asyncio.get_running_loop().call_later(CHECK_SECONDS, self._poll_files)
+            self._begin(functools.partial(self._rotation.poll, self._loader, self))
 
     async def _warn_of_expiry(self) -> None:
         rotation = self._rotation
