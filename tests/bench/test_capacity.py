@@ -1,4 +1,4 @@
-"""The capacity search and the window lengths, on model servers with known throughput curves."""
+"""The search for peak throughput and the window lengths, on model servers with known curves."""
 
 import itertools
 import random
@@ -41,7 +41,7 @@ def test_doubling_the_concurrency_that_the_search_finds_gains_under_ten_percent(
         assert servers[name](2 * count) < 1.1 * servers[name](count)
 
 
-def test_a_capacity_search_that_reaches_maximum_concurrency_reports_no_throughput_plateau():
+def test_a_search_that_reaches_maximum_concurrency_reports_no_throughput_plateau():
     found = search({"plain": server(1e6, 0.1)}, most=4_096)
     assert (found.in_flight, found.is_plateau) == ({"plain": 4_096}, False)
 
@@ -177,6 +177,17 @@ def test_windows_grow_with_a_handlers_latency_tail_but_not_for_a_stall_or_a_queu
 ):
     work = replace(WORK, handler=Handler("m:f", ()))
     assert window_lengths(work, waits_s, mean_s) == pytest.approx(lengths)
+
+
+@pytest.mark.parametrize(("rate", "seconds"), [(2_000, 1), (50, 4)])
+def test_the_reference_stays_short_beside_a_long_window(rate, seconds):
+    profile = profile_of(Settings(rate=rate, variant="tls", blocks=1, seconds=120)).resolved({})
+    found = Calibration(1e-4, {}, is_plateau=True, blocked_s=0)
+    schedule = Schedule(profile, {WORK.name: found}, {WORK.name: [rate]}, seed=1)
+    places = (place for place in schedule.places() if place.cell.rate)
+    lengths = {place.cell.variant: schedule.asked(place, 1e5).seconds for place in places}
+    assert lengths == {"tls": profile.open_s, "reference": seconds}
+    assert profile.open_s > 60
 
 
 def test_the_probes_for_a_latency_tail_last_20_latencies():

@@ -22,6 +22,10 @@ REFERENCE_WORK = Workload(
 longer correct for drift against stored runs.
 """
 REFERENCE_S_MAX = 0.25
+_OPEN_REFERENCE_S, _OPEN_REFERENCE_SENDS = 1.0, 200
+"""At an offered rate, the reference ends once it has had both this time and this many messages.
+Only its CPU time and median are used, so a longer window would just prolong the run.
+"""
 
 
 class Schedule:
@@ -92,7 +96,7 @@ class Schedule:
         """Specify the measurement at `place`. `peak` is its variant's closed-loop throughput."""
         cell, seconds = place.cell, self._seconds(place.cell)
         warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
-        if _is_closed_reference(cell):
+        if cell.variant == variants.REFERENCE.name and cell.rate is None:
             variant = variants.REFERENCE
             return Asked(variant, REFERENCE_WORK, None, seconds, warm_up_s, keeps_connections=True)
         work, found = self._profile.work(cell.workload), self._calibrations[cell.workload]
@@ -161,8 +165,8 @@ class Schedule:
 
     def _seconds(self, cell: Cell) -> float:
         seconds = self._windows(cell.workload, cell.rate)[0]
-        return min(seconds, REFERENCE_S_MAX) if _is_closed_reference(cell) else seconds
-
-
-def _is_closed_reference(cell: Cell) -> bool:
-    return cell.variant == variants.REFERENCE.name and cell.rate is None
+        if cell.variant != variants.REFERENCE.name:
+            return seconds
+        if cell.rate is None:
+            return min(seconds, REFERENCE_S_MAX)
+        return min(seconds, max(_OPEN_REFERENCE_S, _OPEN_REFERENCE_SENDS / cell.rate))
