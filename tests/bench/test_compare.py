@@ -328,6 +328,17 @@ def test_without_that_echo_a_rise_on_a_slower_machine_needs_the_closed_loop_to_c
     assert "cannot tell" in found.verdict
 
 
+def test_a_single_window_of_the_echo_corrects_nothing():
+    a, b = at_a_rate(), at_a_rate(open_speed=0.8, cost=1.05)
+    for run in (a, b):
+        run.windows[:] = [one for one in run.windows if one["block"] == 0]
+    with_echo = compare.of(a, b)
+    a.windows[:] = [
+        one for one in a.windows if (one["variant"], one["load"]) != ("reference", "open")
+    ]
+    assert with_echo.changes == compare.of(a, b).changes
+
+
 def test_an_echo_of_larger_messages_does_not_hide_their_cost():
     larger = at_a_rate(open_speed=0.5)
     larger.manifest["scenario"]["custom"] = {"payload_bytes": 65_536}

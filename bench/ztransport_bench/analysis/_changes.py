@@ -227,8 +227,12 @@ def without_reference(a: Run, b: Run) -> str | None:
 def speed(sides: Sequence[Side], gauge: str) -> Estimate | None:
     """Estimate the machine's speed in B over that in A, by one metric of the reference."""
     a, b = (intervals.level(side.speeds(gauge)) for side in sides)
-    is_alike = gauge == st.THROUGHPUT or sides[0].path == sides[1].path
-    return intervals.quotient(b, a) if a and b and is_alike else None
+    if not (a and b):
+        return None
+    drift = intervals.quotient(b, a)
+    # One block may have a single window at a rate, whose noise would pass for an exact drift.
+    is_usable = sides[0].path == sides[1].path and drift.generations > 1
+    return drift if gauge == st.THROUGHPUT or is_usable else None
 
 
 def figure(costs: Costs, metric: str) -> Estimate | None:

@@ -19,8 +19,8 @@ from ztransport_bench.report.words import Grid
 __all__ = ["Change", "RunComparison", "of"]
 
 NO_ECHO = (
-    "The runs share no reference at the offered rate, so compare cannot tell how much of a change "
-    "there is drift: measure both again, with the same settings."
+    "The runs share no usable reference at the offered rate, so compare cannot tell how much of a "
+    "change there is drift: measure both again, with the same settings and several blocks."
 )
 
 
