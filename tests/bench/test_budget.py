@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.bench_runs import manifest, window
+from tests.support.tree import ROOT
 from ztransport_bench.analysis import coverage, statistics
-from ztransport_bench.analysis.decision import decide
-from ztransport_bench.analysis.record import Run
+from ztransport_bench.analysis.decision import decide, judged
+from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.comparisons import update_docs
 from ztransport_bench.report import answer, budget, charts, details, export, style
 
@@ -85,6 +86,25 @@ def test_after_a_failure_under_sustained_load_no_variant_wins_by_its_short_windo
     text = budget.recommendation(summary_of(ONE_RATE, check))
     assert text.startswith("No encrypted variant is shown to carry")
     assert f"Ruled out: TLS in the process ({reason})" in text
+
+
+def test_the_released_names_of_a_sweep_and_its_points_still_judge():
+    def losing(one):
+        return one | {"errors": {"Unsent": 1}} if one["variant"] == NGINX else one
+
+    summary = summary_of(ONE_RATE, unbroken(1_000, 4), change=losing)
+    sweep = answer.main_sweep(summary)
+    behind = [costs.variant for costs in sweep.judged.costs if sweep.falls_behind(costs, 1_000)]
+    assert (behind, sweep.cores) == ([NGINX], 1)
+    statuses = judged(budget.at_rate(summary, 1_000), 0.003)
+    assert statuses == {"plain": "inconclusive", "tls": "over", NGINX: "over"}
+
+
+def test_a_search_states_no_rate_near_the_capacity_of_a_handler_that_waits():
+    summary = statistics.summarise(open_run(ROOT / "tests/compat/stored-0.7.0/record"))
+    sweep = answer.main_sweep(summary)
+    assert sweep.rates[-1].rate > 0.8 * decide(summary).capacity["tls"].rate
+    assert sweep.stated.rate == 500
 
 
 def test_sustained_load_changes_no_comparison_and_has_columns_of_its_own():

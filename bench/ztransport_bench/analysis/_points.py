@@ -7,7 +7,7 @@ staircase, and last sustained load. Short windows meet a budget only if the p99'
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -84,7 +84,7 @@ def at_rate(
     summary: Summary, sweep: Sweep, by_variant: Mapping[str, Trials], rate: float
 ) -> dict[str, Point]:
     """Judge the variants by all that was measured."""
-    points, has_paused = {}, False
+    points, is_refuted = [], False
     for name, trials in by_variant.items():
         if not (trials.short or sweep.throughput(name) or _trials.has_failed(summary, name, rate)):
             continue
@@ -92,15 +92,27 @@ def at_rate(
         point = _by_sustained_load(_by_staircase(sweep, point, trials, rate), trials, rate)
         if _trials.has_failed(summary, name, rate):
             point = _with_fault(point, Reason(FAILED))
-        points[name] = point
-        if trials.refutation or (point.unbroken and point.judged(sweep.budget_s) != MEETS):
-            has_paused = True
-    # All variants run the same handler. Once sustained load has failed for one, another must not
-    # win by its short windows, which would hide the same pause.
-    for name, point in points.items():
-        if has_paused and not point.unbroken and point.judged(sweep.budget_s) == MEETS:
-            points[name] = _with_doubt(point, _reasons.UNCHECKED)
-    return points
+        points.append(point)
+        is_refuted |= trials.refutation is not None
+    points = with_shared_pauses(points, sweep.budget_s, is_refuted=is_refuted)
+    return {point.variant: point for point in points}
+
+
+def with_shared_pauses(
+    points: Sequence[Point], budget_s: float | None, *, is_refuted: bool = False
+) -> list[Point]:
+    """Once sustained load has failed for one variant, let no other win by its short windows.
+
+    All variants run the same handler, so those windows would hide the same pause.
+    """
+    statuses = {point.judged(budget_s) for point in points if point.unbroken}
+    has_paused = is_refuted or bool(statuses - {MEETS})
+    return [
+        _with_doubt(point, _reasons.UNCHECKED)
+        if has_paused and not point.unbroken and point.judged(budget_s) == MEETS
+        else point
+        for point in points
+    ]
 
 
 def _by_short_windows(sweep: Sweep, name: str, trials: Trials, rate: float) -> Point:

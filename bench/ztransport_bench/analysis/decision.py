@@ -74,10 +74,13 @@ class Decision:
     """A run's conclusion. Its mappings are by variant.
 
     `recommended` has the variant to use, several if they tie, and none if none is shown to fit.
-    `ruled_out` and `inconclusive` have the reason for each other encrypted variant, except for
-    mutual TLS if it fits too and TLS is recommended. A variant that fits is ruled out too if
-    another is cheaper. `capacity` is empty unless the run asks how much load fits. `sustained_rate`
-    is the rate to plan with: the recommended variant met the budget there under sustained load.
+
+    `ruled_out` has each encrypted variant that failed, and each that works but lost to a better
+    one. `inconclusive` has those for which the run cannot tell. Mutual TLS is in neither if it fits
+    too and TLS is recommended.
+
+    `capacity` is empty unless the run asks how much load fits. `sustained_rate` is the rate to plan
+    with: the recommended variant met the budget there under sustained load.
     """
 
     recommended: tuple[str, ...]
@@ -186,7 +189,7 @@ def _at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
     rates = [scene.rate or 0 for scene in scenes]
     trials = _trials_of(summary, replace(sweep, rates=scenes))
     points = _points.at_rate(summary, sweep, trials, rate)
-    statuses = {name: point.judged(sweep.budget_s) for name, point in points.items()}
+    statuses = judged(list(points.values()), sweep.budget_s)
     candidates = [point for point in points.values() if point.is_encrypted or sweep.has_targets]
     reasons: dict[str, dict[str, Reason]] = {MEETS: {}, MISSES: {}, UNSURE: {}}
     for point in candidates:
@@ -203,6 +206,12 @@ def _at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
     proven = (trials[name].sustained_rate for name in choice.best if points[name].unbroken)
     ruled_out, unsure = _Frozen({**reasons[MISSES], **choice.losers}), _Frozen(reasons[UNSURE])
     return Decision(choice.best, ruled_out, unsure, _Frozen(), next(proven, None), evidence)
+
+
+def judged(points: Sequence[Point], budget_s: float | None) -> dict[str, str]:
+    """Classify each variant's point against a budget: within, over or inconclusive."""
+    checked = _points.with_shared_pauses(points, budget_s)
+    return {point.variant: point.judged(budget_s) for point in checked}
 
 
 def _to_check(sweep: Sweep, points: Mapping[str, Point]) -> Sequence[str]:

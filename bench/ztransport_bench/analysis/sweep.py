@@ -45,6 +45,8 @@ class Sweep:
     workload: str = ""
     is_cluster: bool = False
     is_echo: bool = False
+    cores: int = 1
+    """The number of cores that the servers had, without any that only a proxy had."""
     has_gateway: bool = False
     is_publishing: bool = False
     """Whether a latency is the time from publishing to delivery."""
@@ -136,6 +138,15 @@ class Sweep:
         costs = self.in_closed_loop(variant)
         return costs.throughput.median if costs and costs.throughput else None
 
+    def falls_behind(self, costs: Costs, rate: float) -> bool:  # noqa: ARG002
+        """Whether a variant missed the rate of these `costs` in its short windows."""
+        return costs._is_behind
+
+    @property
+    def judged(self) -> Scene | None:
+        """The released name for `stated`, whose results each have their state."""
+        return self.stated
+
     def best(self, prefix: str) -> str | None:
         """Return the variant with this prefix that has the most throughput, or else least CPU.
 
@@ -181,6 +192,7 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         stated=carried[-1] if carried else next(iter(wanted), None),
         is_capacity=scenario.get("calibration", {}).get(workload, {}).get("is_plateau", False),
         proxy_shares_core=_placement.core_of(summary.manifest, workload, "server_proxy") in cores,
+        cores=len(cores),
         has_gateway=_placement.has_gateway(summary.manifest, workload),
         is_cluster=workload in scenario.get("cluster", ()),
         is_echo=not (custom.get("handler") or scenario.get("targets") or workload == CLUSTER_JSON)
@@ -197,8 +209,14 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
 
 
 def _has_idle_time(scene: Scene) -> bool:
-    """Whether no variant fills its core, which would cap the CPU time that it seems to add."""
-    return not any(costs.server_is_saturated or costs._is_behind for costs in scene.costs)
+    """Whether no variant is near its limit, which would distort the costs that it seems to add.
+
+    A handler that waits never fills its core, so windows that end late count too.
+    """
+    return not any(
+        costs.server_is_saturated or costs._is_behind or costs._is_mostly_late
+        for costs in scene.costs
+    )
 
 
 def _is_carried(scene: Scene) -> bool:

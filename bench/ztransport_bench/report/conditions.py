@@ -15,6 +15,7 @@ from ztransport_bench.report import words
 __all__ = ["caveats", "command", "is_emulated", "line", "notes", "processor"]
 
 CIPHERS = {"TLS_AES_128_GCM_SHA256": "AES-GCM", "TLS_CHACHA20_POLY1305_SHA256": "ChaCha20"}
+DISTURBED_SHARE_MAX = coverage._DISTURBED_SHARE_MAX  # a released name
 FILLER = re.compile(r"\((?:R|TM)\)| CPU\b| @.*| \d+-Core.*| Processor\b")
 
 
