@@ -116,7 +116,7 @@ def test_every_messaging_pattern_runs_the_users_handler_on_the_users_payload(
     assert (runs.run.path / "page.html").exists()
 
 
-def test_a_rate_beyond_capacity_is_reported_as_overload_with_its_latency():
+def test_a_rate_beyond_the_peak_is_reported_as_overload_with_its_latency():
     runs = ztransport_bench.measure(handler="mine:slow", rate=5_000, **SHORT)
     found = ztransport_bench.answer(runs)
     ((_, _, p50, *_),) = found.at_rate.rows
@@ -303,3 +303,9 @@ def test_a_security_setting_below_a_table_of_metadata_is_refused(table, key, tmp
     (tmp_path / "work.toml").write_text(f'[{table}]\n{key} = "ca.pem"\n')
     with pytest.raises(BenchError, match=f"{key} has no effect below"):
         settings.read(tmp_path / "work.toml")
+
+
+@pytest.mark.parametrize("line", ['metadata = { server-name = "a" }', 'metadata.server-name = "a"'])
+def test_inline_metadata_may_have_the_name_of_a_security_setting(line, tmp_path):
+    (tmp_path / "work.toml").write_text(f'[target.shop]\nurl = "grpc://127.0.0.1:1"\n{line}\n')
+    assert settings.read(tmp_path / "work.toml").target["shop"]["metadata"] == {"server-name": "a"}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import math
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -147,7 +148,8 @@ def read(path: Path) -> Settings:
     """The settings of a TOML file, whose paths are relative to it. Raises BenchError."""
     try:
         table = formats.read_toml(path, "name a TOML file with the options of bench run")
-        _check_metadata_tables(table)
+        if not _has_only_inline_metadata(path):
+            _check_metadata_tables(table)
         settings = Settings().changed(table)
         settings = settings.changed({"target": targets.anchored(settings.target, path.parent)})
     except zt.ConfigurationError as error:
@@ -157,6 +159,12 @@ def read(path: Path) -> Settings:
     given = {name: getattr(settings, name) for name in PATHS}
     files = {name: path.parent / Path(str(one)).expanduser() for name, one in given.items() if one}
     return dataclasses.replace(settings.changed(files), base=path.parent)
+
+
+def _has_only_inline_metadata(path: Path) -> bool:
+    """Whether a file gives its metadata without a heading, below which a setting could stray."""
+    content = path.read_bytes() if path.is_file() else b""  # a pipe cannot be read again
+    return b"metadata" in content and not re.search(rb"metadata[\w\s'\"-]*\]", content)
 
 
 def _check_metadata_tables(table: Mapping[str, Any], *, is_target: bool = False) -> None:
@@ -169,7 +177,10 @@ def _check_metadata_tables(table: Mapping[str, Any], *, is_target: bool = False)
             _check_metadata_tables(entries, is_target=is_target or heading == "target")
             for key in entries if heading.replace("-", "_") in targets.TABLES else ():
                 if key.replace("-", "_") in names:
-                    raise BenchError(f"{key} has no effect below [{heading}]: move it above that")
+                    raise BenchError(
+                        f"{key} has no effect below [{heading}]: move it above that. If it is "
+                        f"metadata, write each such table inline: {heading} = {{ {key} = ... }}"
+                    )
 
 
 def profile_of(settings: Settings) -> Profile:
@@ -290,8 +301,8 @@ def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | Non
         publishers=connections if publishes else 1,
         subscribers=int(publishes),
         window=math.ceil((in_flight or IN_FLIGHT[pattern]) / connections),
-        # Offer new connections at a low share of plaintext's capacity: with TLS at two proxies,
-        # each costs ten times as much.
+        # Offer new connections at a low share of plaintext's peak throughput: with TLS at two
+        # proxies, each costs ten times as much.
         rate_share=0.04 if pattern == "connect" else 0.3,
         window_is_fixed=in_flight is not None,
         handler=_servicer(settings) if pattern == GRPC else _handler(settings, publishes=publishes),
