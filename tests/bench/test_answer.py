@@ -327,7 +327,7 @@ def test_a_p99_whose_confidence_interval_spans_the_latency_budget_is_inconclusiv
     assert "Inconclusive for TLS in the process (p99 up to " in sentence
 
 
-def test_a_rate_above_every_variants_capacity_recommends_a_number_of_servers(tmp_path):
+def test_a_rate_above_every_variants_peak_throughput_recommends_a_number_of_servers(tmp_path):
     path = swept(tmp_path / "run", {"tls": 5.0}, rates=[500_000])
     assert budget.recommendation(load(path).summary()).endswith(
         "so plan for 3 or more. Ruled out: TLS in the process (overloaded)."

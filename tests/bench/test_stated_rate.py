@@ -93,7 +93,7 @@ def test_a_plaintext_inner_hop_loses_a_tie(costs, winner):
         (True, "Ruled out: TLS at nginx (reached 16,700/s)"),
     ],
 )
-def test_only_a_capacity_rules_a_variant_out_at_a_rate_that_was_not_offered(is_plateau, verdict):
+def test_only_its_peak_rules_a_variant_out_at_a_rate_that_was_not_offered(is_plateau, verdict):
     run = run_of()
     run.manifest["scenario"]["calibration"] = {"cluster-echo": {"is_plateau": is_plateau}}
     text = budget.recommendation(statistics.summarise(run), 20_000)

@@ -350,7 +350,7 @@ class Profile:
 
     @property
     def steps(self) -> tuple[float, ...]:
-        """The offered rates, as multiples of a workload's `rate_share` of its capacity.
+        """The offered rates, as multiples of a workload's `rate_share` of its peak throughput.
 
         There are none if the profile has a `latency_rate`.
         """
