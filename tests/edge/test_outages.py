@@ -47,8 +47,7 @@ TABLE = {
     "slow": (outage(slowdown=5), Expected(may_pause=3.5, failed_share=0.05)),
     "full": (outage(queue=0), Expected()),
     "without a health service": (outage(has_health_service=False, queue=0), Expected()),
-    # The edge avoids a server only after two callers have failed there, so it gets more calls.
-    "shedding": (outage(shed=0.5), Expected(may_pause=4.1, failed_share=1.1)),
+    "shedding": (outage(shed=0.5), Expected(may_pause=4.1)),
     "failing at once": (outage(status=Status.UNAVAILABLE), Expected()),
     "exhausted": (outage(status=Status.RESOURCE_EXHAUSTED), Expected()),
     "down": (outage(is_down=True), Expected(1.1, 1.1, failed_share=0.3)),

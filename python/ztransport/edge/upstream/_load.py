@@ -17,6 +17,9 @@ METHODS_MAX: Final = 4_096
 FAILURES_MAX: Final = 1_024
 """Limit of the failures that are remembered. A further one replaces the oldest."""
 
+NEWLY_FAILED_MAX: Final = 4
+"""Limit of the failing callers that count against an upstream, so that it soon recovers."""
+
 
 class StreamLoad:
     """Adds to `Endpoint.running` the streams that wait for the reply of a unary method.
@@ -32,7 +35,7 @@ class StreamLoad:
         self._failed: dict[tuple[str, object, object], None] = {}
         """Each method, name of an upstream and caller whose last call has failed."""
         self._newly_failed: dict[tuple[str, object], int] = {}
-        """By method and upstream, how many callers have begun to fail since anyone's last success.
+        """By method and upstream, how many callers have begun to fail, less the others' successes.
 
         If each caller had to find that out, a broken upstream would get all occasional callers.
         """
@@ -68,16 +71,20 @@ class StreamLoad:
         place = call.method, call.details["upstream"]
         if (own := (*place, _caller(call))) not in self._failed:
             self._failed[own] = None
-            self._newly_failed[place] = self._newly_failed.get(place, 0) + 1
+            self._newly_failed[place] = min(self._newly_failed.get(place, 0) + 1, NEWLY_FAILED_MAX)
             _trim(self._failed, FAILURES_MAX)
             _trim(self._newly_failed, FAILURES_MAX)
 
     def succeeded(self, call: Call) -> None:
         """Record that a call has succeeded at its upstream."""
         if self._failed:
-            method, upstream = place = call.method, call.details["upstream"]
-            self._failed.pop((method, upstream, _caller(call)), None)
-            self._newly_failed.pop(place, None)
+            place = call.method, call.details["upstream"]
+            count = self._newly_failed.pop(place, 0)
+            # A caller's recovery ends the count, or one caller could raise it again and again.
+            if (own := (*place, _caller(call))) in self._failed:
+                del self._failed[own]
+            elif count > 1:
+                self._newly_failed[place] = count - 1
 
     def add(self, call: Call) -> None:
         """Track a call until `remove`."""
