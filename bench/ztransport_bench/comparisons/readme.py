@@ -24,9 +24,10 @@ def request_rates(record: Record) -> str:
         for rival in (ZMQ, "grpc", AIOFASTNET)
     )
     return (
-        "On uvloop, with 64 small requests in flight and a synchronous handler, it completes "
-        f"{grpc} times as many as grpc.aio, and {zmq} times as many as blocking pyzmq. "
-        f"Against aiofastnet, the fastest rival that we measured, the factor is {aiofastnet}."
+        "With a synchronous handler on uvloop and 64 in flight, it answers "
+        f"{grpc} times as many small encrypted requests as grpc.aio, and {zmq} times as many as "
+        f"blocking pyzmq. That is {aiofastnet} times the rate of aiofastnet, the fastest rival "
+        "that we measured on loopback."
     )
 
 
