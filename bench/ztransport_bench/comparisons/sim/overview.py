@@ -63,22 +63,18 @@ def _faults(found: record.Record) -> Iterator[tuple[str, str]]:
         f"`kill -9` until declared failed, median, among {plan.SIZES[0]} / {LARGEST:,}",
         f"{small:.1f} / {large:.1f} s",
     )
-    false = sum(
-        _results(found, "suspicions", nodes=LARGEST, loss_percent=loss)["false_deaths"]
-        for loss in plan.SUSPICIONS
-    )
-    yield f"False failures at {min(plan.SUSPICIONS)} to {max(plan.SUSPICIONS)} % loss", str(false)
+    false = _results(found, "suspicions", nodes=LARGEST, loss_percent=1)["false_deaths"]
+    yield "False failures in an hour at 1 % loss", str(false)
     yield (
         "100 joins at once at 1 % loss, slowest of 100 runs",
         _slowest(_results(found, "wave"), "seconds_to_all_see_all"),
     )
-    for nodes in (min(plan.PARTITIONS), LARGEST):
-        runs, seconds = plan.PARTITIONS[nodes]
-        basis = f"slowest of {runs} runs" if runs > 1 else "one run"
-        yield (
-            f"Two halves of {nodes:,} agree again after a partition of {seconds} s, {basis}",
-            _slowest(_results(found, "partition", nodes=nodes), "seconds_to_agree"),
-        )
+    nodes, (runs, seconds) = min(plan.PARTITIONS.items())
+    yield (
+        f"Two halves of {nodes:,} agree again after a partition of {seconds} s, "
+        f"slowest of {runs} runs",
+        _slowest(_results(found, "partition", nodes=nodes), "seconds_to_agree"),
+    )
     rate = _results(found, "idle", nodes=LARGEST)["bytes_per_member_second"]
     yield "Idle UDP payload of a member, at most", f"{rate['max']:.0f} B/s"
 
