@@ -24,10 +24,9 @@ def request_rates(record: Record) -> str:
         for rival in (ZMQ, "grpc", AIOFASTNET)
     )
     return (
-        "With a synchronous handler on uvloop and 64 in flight, it answers "
-        f"{grpc} times as many small encrypted requests as grpc.aio, and {zmq} times as many as "
-        f"blocking pyzmq. That is {aiofastnet} times the rate of aiofastnet, the fastest rival "
-        "that we measured on loopback."
+        "On uvloop, with 64 small encrypted requests in flight and a synchronous handler, it "
+        f"completes {grpc} times as many as grpc.aio, and {zmq} times as many as blocking pyzmq. "
+        f"That is {aiofastnet} times the rate of aiofastnet, the fastest rival that we measured."
     )
 
 

@@ -32,7 +32,7 @@ from ztransport_bench.comparisons.membership import table as membership_table
 from ztransport_bench.comparisons.sim import overview as sim_overview
 from ztransport_bench.comparisons.zeebe import table as zeebe_table
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.report import _comparison_sentences
+from ztransport_bench.report import _comparison_sentences, conditions
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -93,7 +93,8 @@ def grpc(record: Path, summary: Summary) -> str:
     decision = decide(summary, sweep=replace(sweep, rates=[]))
     answer = f"{_answers.cheapest(decision, 'gRPC')} {_comparison_sentences.of_grpc(scene)}"
     table = _results.captioned_table(sweep, "call")
-    origin = " ".join([_results.origin(summary), *_results.proxies(summary)])
+    processor = f"That run used one {conditions.processor(summary.manifest['environment'])}."
+    origin = " ".join([_results.origin(summary), processor, *_results.proxies(summary)])
     return _paragraphs("grpc", record, [answer, *table, chart, origin])
 
 

@@ -70,9 +70,9 @@ def _faults(found: record.Record) -> Iterator[tuple[str, str]]:
         _slowest(_results(found, "wave"), "seconds_to_all_see_all"),
     )
     nodes, (runs, seconds) = min(plan.PARTITIONS.items())
+    basis = f"slowest of {runs} runs"
     yield (
-        f"Two halves of {nodes:,} agree again after a partition of {seconds} s, "
-        f"slowest of {runs} runs",
+        f"Two halves of {nodes:,} agree again after a partition of {seconds} s, {basis}",
         _slowest(_results(found, "partition", nodes=nodes), "seconds_to_agree"),
     )
     rate = _results(found, "idle", nodes=LARGEST)["bytes_per_member_second"]
