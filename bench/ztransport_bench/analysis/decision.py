@@ -189,7 +189,7 @@ def _at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
     rates = [scene.rate or 0 for scene in scenes]
     trials = _trials_of(summary, replace(sweep, rates=scenes))
     points = _points.at_rate(summary, sweep, trials, rate)
-    statuses = judged(list(points.values()), sweep.budget_s)
+    statuses = {name: point.judged(sweep.budget_s) for name, point in points.items()}
     candidates = [point for point in points.values() if point.is_encrypted or sweep.has_targets]
     reasons: dict[str, dict[str, Reason]] = {MEETS: {}, MISSES: {}, UNSURE: {}}
     for point in candidates:
