@@ -187,32 +187,33 @@ async def test_closing_the_node_ends_the_held_calls(kind):
     assert all(one.retry_safe for one in errors)
 
 
-@pytest.mark.slow
-async def test_a_call_leaves_a_frozen_gateway_before_its_timeout(monkeypatch):
-    monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
+@asynccontextmanager
+async def group_with_a_frozen_gateway():
+    """Yield a group whose call for partition 1 is running at a gateway that has frozen."""
     async with deployed("group") as (group, site):
         site.link.stall()
         async with burst(group, 1, partition=1, timeout=None):
             await until(lambda: running(*site.gateways))
             (frozen := site.fronts[running(site.gateways[1])]).stall()
             site.link.restore()
-            await trio.sleep(groups._SILENCE_SECONDS)
-            assert await publish(group, "jobs", b"", partition=1, timeout=2) == 1
+            yield group
             frozen.restore()
+
+
+@pytest.mark.slow
+async def test_a_call_leaves_a_frozen_gateway_before_its_timeout(monkeypatch):
+    monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
+    async with group_with_a_frozen_gateway() as group:
+        await trio.sleep(groups._SILENCE_SECONDS)
+        assert await publish(group, "jobs", b"", partition=1, timeout=2) == 1
 
 
 @pytest.mark.slow
 async def test_new_calls_leave_a_frozen_gateway_of_a_group(monkeypatch):
     monkeypatch.setattr(groups, "_SILENCE_SECONDS", 3_600)
-    async with deployed("group") as (group, site):
-        site.link.stall()
-        async with burst(group, 1, partition=1, timeout=None):
-            await until(lambda: running(*site.gateways))
-            (frozen := site.fronts[running(site.gateways[1])]).stall()
-            site.link.restore()
-            await trio.sleep(0.02 + 2 * groups._lanes[group].by_broker[1].round_trip)
-            assert await publish(group, "jobs", b"", partition=1) == 1
-            frozen.restore()
+    async with group_with_a_frozen_gateway() as group:
+        await trio.sleep(0.02 + 2 * groups._lanes[group].by_broker[1].round_trip)
+        assert await publish(group, "jobs", b"", partition=1) == 1
 
 
 @both_kinds
