@@ -17,6 +17,7 @@ from ztransport._errors import (
     Overloaded,
     ShuttingDown,
 )
+from ztransport._group import verdicts
 from ztransport._group.errors import detached
 from ztransport._group.retries import retry_cost
 from ztransport.config import COUNT_MAX, check_seconds
@@ -140,7 +141,7 @@ class Call:
         """Record a failed attempt at a request, and add its peer and subject to the error."""
         if peer is not None:
             peer._name(error, self.subject, self.timeout)
-        self.pool.report(replica, error)
+        verdicts.report(self.pool, replica, error)
 
     def retries(self, replica: Replica, error: Error) -> bool:
         """Decide whether another attempt follows a failed one. If not, ``error`` is final."""
@@ -172,7 +173,9 @@ class Call:
             # it.
             if isinstance(error, ConnectionLost | ShuttingDown) and error.retry_safe:
                 return "free"
-        if error.retry_safe and (self._may_try_next_proxy(error) or self.pool.is_blameless(error)):
+        if error.retry_safe and (
+            self._may_try_next_proxy(error) or verdicts.is_blameless(self.pool, error)
+        ):
             return "free"
         # A connection that ends without a failure reports `Closed` to the calls that wait for it.
         is_open = not self.pool.is_closing and not self.pool.node._is_closed
@@ -296,7 +299,9 @@ def abandon(pool: Pool, replica: Replica, waiter: Waiter | None, cause: BaseExce
 def report_deadline(pool: Pool, replica: Replica, cause: BaseException) -> None:
     """Count a cancellation as a timeout at ``replica`` if a Trio cancel scope has expired."""
     if getattr(cause, "source", None) == "deadline":  # `trio.Cancelled` has it since Trio 0.31.
-        pool.report(replica, DeadlineExceeded("no answer before the deadline of a cancel scope"))
+        verdicts.report(
+            pool, replica, DeadlineExceeded("no answer before the deadline of a cancel scope")
+        )
 
 
 async def open_stream(
@@ -317,7 +322,7 @@ async def open_stream(
 
     async def next_peer(error: Error) -> Peer:
         nonlocal replica
-        pool.report(replica, error)
+        verdicts.report(pool, replica, error)
         call.renew(deadline)
         if not call.retries(replica, error):
             raise error
@@ -338,14 +343,14 @@ async def open_stream(
                 stream._call_timeout, stream._next_peer = deadline - pool.now(), next_peer
             await stream._enter(may_yield=False)
         except Error as error:
-            pool.report(replica, error)
+            verdicts.report(pool, replica, error)
             if not call.retries(replica, error):
                 raise
         except BaseException as cause:
             report_deadline(pool, replica, cause)
             raise
         else:
-            pool.queued(replica)
+            verdicts.queued(pool, replica)
             return stream
 
 
@@ -373,5 +378,5 @@ async def ask(
         raise
     finally:
         replica.running -= 1
-    pool.succeeded(replica)
+    verdicts.report(pool, replica, None)
     return reply

@@ -15,6 +15,7 @@ from ztransport._core.peer import Peer
 from ztransport._core.sending import before_failing, pause_if_due
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import ConfigurationError, Error
+from ztransport._group import verdicts
 from ztransport._group.broadcast import Broadcast
 from ztransport._group.calls import Call, StreamCall, abandon, begin, frozen, open_stream
 from ztransport._group.hedging import Hedger, Superseded
@@ -216,7 +217,7 @@ class Group:
                     raise
                 else:
                     if replica.failures or pool.is_grpc:
-                        pool.succeeded(replica)
+                        verdicts.report(pool, replica, None)
                     return reply
                 finally:
                     replica.running -= 1

@@ -11,6 +11,7 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import DeadlineExceeded, Error, Rejected
+from ztransport._group import verdicts
 from ztransport._group.calls import Call, ask
 from ztransport._group.errors import detached
 from ztransport._ztransport import Notifier
@@ -156,7 +157,7 @@ class _Race:
         """Wake the caller with a duplicate's outcome; count the original request as timed out."""
         if self._interrupt(self._waiter, Superseded(outcome)):
             overtaken = DeadlineExceeded("no answer before that of a second attempt")
-            self._call.pool.report(self._silent, overtaken)
+            verdicts.report(self._call.pool, self._silent, overtaken)
 
     def end(self) -> None:
         self._has_ended = True

@@ -17,12 +17,8 @@ from ztransport._errors import (
     ConnectionLost,
     DeadlineExceeded,
     Error,
-    HandlerFailure,
-    Overloaded,
-    Rejected,
-    ShuttingDown,
 )
-from ztransport._group import health
+from ztransport._group import health, verdicts
 from ztransport._group.balancer import Balancer
 from ztransport._group.replica import Replica, described
 from ztransport._group.retries import RetryBudget
@@ -56,10 +52,6 @@ POLL_SECONDS: Final = 0.02
 
 STOP_SECONDS: Final = 1.0
 """How long closing waits for the pool's tasks, which normally end in the next loop iteration."""
-
-PEER_FAILURES: Final = (ConnectionLost, DeadlineExceeded, HandlerFailure, Overloaded, ShuttingDown)
-"""Errors that count against a peer's health. Any other error is blamed on the call, not the peer.
-"""
 
 
 class Tasks:
@@ -300,83 +292,8 @@ class Pool:
         peer = replica.connection()
         if replica.is_connected and peer is not None and peer._takes_calls:
             return peer
-        self._disconnected(replica)
+        self.disconnected(replica)
         raise self.unreachable(replica)
-
-    def succeeded(self, replica: Replica) -> None:
-        """Update a replica's health after it has answered a call."""
-        if replica.failures:
-            self.balancer.succeeded(replica)
-        if replica.health in health.DOUBTFUL:
-            self._end_doubt(replica)
-        replica.activity.answered_at, replica.is_failing = self.now(), False
-
-    def _end_doubt(self, replica: Replica) -> None:
-        is_stalled = replica.health == "stalled"
-        if is_stalled and replica.is_unhealthy:
-            replica.activity.was_only_busy(self.now())
-        # A server that is in service stays unavailable. Otherwise a proxy that refuses all checks
-        # would make it flap with the traffic.
-        if is_stalled or (replica.is_unhealthy and not replica.activity.refuses_all_calls):
-            self._note_health(replica, "serving")
-
-    def report(self, replica: Replica, error: Error) -> None:
-        """Update a replica's counters and health after a call to it has failed."""
-        if self.is_grpc and not self.is_shared:
-            replica.is_failing |= health.is_server_error(error)
-            if health.is_unavailable(error):
-                replica.activity.note_refusal(self.now())
-            elif health.is_answer(error):
-                self.succeeded(replica)
-        if isinstance(error, Rejected) and not error.retry_safe:
-            # A rejection comes from the application, so the peer works.
-            self.balancer.succeeded(replica)
-            return
-        replica.errors += 1
-        replica.timeouts += isinstance(error, DeadlineExceeded)
-        if replica.peer is None or not replica.peer._takes_calls:
-            self._disconnected(replica)
-            return
-        replica.note_error(error)
-        is_excused = self.is_blameless(error) or self.is_upstream_error(error)
-        if is_excused and isinstance(error, DeadlineExceeded):
-            is_excused = not replica.times_out_alone(self.replicas.values())
-            self.probe(replica)  # This ejects the peer if it is the one that is frozen.
-        if self.is_grpc and health.is_unavailable(error):
-            # A full proxy holds other calls, whereas one whose server is down fails them all.
-            is_excused = replica.running > 1 and replica.activity.is_answering(self.now())
-        if isinstance(error, PEER_FAILURES) and not is_excused and not self.is_shared:
-            self._count_failure(replica, error)
-
-    def is_blameless(self, error: Error) -> bool:
-        """Whether an error is a `ShuttingDown` that says nothing about the peer.
-
-        A gRPC server's GOAWAY may have been for a connection that is replaced by now, and a
-        draining node refuses its own calls once its handlers have ended.
-        """
-        return type(error) is ShuttingDown and (self.is_grpc or self.node._is_draining)
-
-    def queued(self, replica: Replica) -> None:
-        """Count a one-way message or a stream that was handed to a replica.
-
-        If the replica was ejected and this was its trial call, it returns to service. Otherwise its
-        count of failures stays, because there is no reply to show that it works.
-        """
-        replica.calls += 1
-        if replica.is_on_trial:
-            self.balancer.succeeded(replica)
-
-    def _count_failure(self, replica: Replica, error: Error) -> None:
-        is_timeout = isinstance(error, DeadlineExceeded)
-        if self.balancer.failed(replica, self.now(), is_timeout=is_timeout):
-            replica.ejections += 1
-            self.probe(replica)
-            self._log_ejection(replica, described(error))
-
-    def _log_ejection(self, replica: Replica, reason: str) -> None:
-        if self.log is not None:
-            with suppress(Exception):  # Log handlers are application code, and may raise.
-                self.log.ejected(self.name, replica.name, reason)
 
     def _log_restoration(self, replica: Replica) -> None:
         if self.log is not None and not replica.is_removed:
@@ -392,7 +309,7 @@ class Pool:
     async def _probe(self, replica: Replica) -> None:
         try:
             while replica.is_connected and not await self._replies_to_probe(replica):
-                self._count_failure(replica, DeadlineExceeded("no reply to a probe"))
+                verdicts.count_failure(self, replica, DeadlineExceeded("no reply to a probe"))
             replica.is_responsive = True
         finally:
             replica.is_probed = False
@@ -432,7 +349,7 @@ class Pool:
         has_calls = replica.running > 0 or self._is_used(check.peer, with_streams=with_streams)
         if replica.activity.gives_up_check(now, is_down=replica.is_down, has_calls=has_calls):
             check.cancel()
-            self._review_doubtful()
+            verdicts.review_doubtful(self)
         return replica.activity.while_unanswered(now, replica.health)
 
     async def _run_check(
@@ -449,9 +366,9 @@ class Pool:
         replica.activity.count_calls(replica.calls, check.found)
         # A proxy may fail the check only at its own timeout, when nobody waits for the result.
         if replica.is_connected and check.peer._takes_calls:
-            self._note_health(replica, check.found)
+            verdicts.checked(self, replica, check.found)
         if had_lost_checks:
-            self._review_doubtful()
+            verdicts.review_doubtful(self)
 
     @contextmanager
     def _checking(self, peer: Peer) -> Iterator[None]:
@@ -472,51 +389,11 @@ class Pool:
                 share = health.DOWN_SHARE if replica.is_down and replica.check is None else 1
                 found = await self._check(replica, share * health.REPLY_SECONDS)
                 if found is not None and replica.peer is peer:
-                    self._note_health(replica, found)
+                    verdicts.checked(self, replica, found)
             if replica.is_down:
                 await self.sleep(health.DOWN_SHARE * health.CHECK_SECONDS)
             else:
                 await self.sleep(replica.activity.seconds_until_check(self.now(), replica.running))
-
-    def _note_health(self, replica: Replica, found: health.Health) -> None:
-        is_only_full = found == "unavailable" and replica.activity.is_only_full(self.now())
-        if is_only_full and replica.health == "serving":
-            found = "serving"
-        is_new, replica.health = found != replica.health, found
-        if found not in health.DOUBTFUL:
-            self._apply_health(replica, is_healthy=found == "serving", is_new=is_new)
-        else:
-            replica.is_responsive = True  # If failed calls have ejected it, it may get its trial.
-        if is_new:
-            self._review_doubtful()
-
-    def _review_doubtful(self) -> None:
-        """Keep doubtful servers out of service while another is serving, and otherwise use them.
-
-        A serving one that reconnects still counts. One whose own checks hang is no better than a
-        stalled one: if all checks hang, the first server to answer would otherwise get all calls.
-        """
-        replicas = self.replicas.values()
-        serving = [
-            each
-            for each in replicas
-            if each.health == "serving" and (each.is_connected or each.is_pending)
-        ]
-        has_checked = any(not each.activity.loses_checks for each in serving)
-        for replica in [each for each in replicas if each.health in health.DOUBTFUL]:
-            has_better = has_checked if replica.health == "stalled" else bool(serving)
-            is_new = has_better != replica.is_unhealthy
-            self._apply_health(replica, is_healthy=not has_better, is_new=is_new)
-        self.changed.notify()
-
-    def _apply_health(self, replica: Replica, *, is_healthy: bool, is_new: bool) -> None:
-        replica.ejections += not is_healthy and not replica.is_ejected
-        is_responsive = replica.health != "silent"
-        self.balancer.checked(replica, is_healthy=is_healthy, is_responsive=is_responsive)
-        if is_new and not is_healthy:
-            error = ConnectFailed(f"its health check finds it {replica.health}")
-            replica.note_error(error)
-            self._log_ejection(replica, error.cause)
 
     def widen(self, replica: Replica) -> None:
         """Dial a further connection to a replica in the background; signal `changed` once up."""
@@ -545,7 +422,8 @@ class Pool:
         self._peers.add(peer)
         return peer
 
-    def _disconnected(self, replica: Replica) -> None:
+    def disconnected(self, replica: Replica) -> None:
+        """Give a replica no calls until it has a new connection."""
         if replica.is_connected:
             self.balancer.disconnected(replica)
             replica.is_pending = True
@@ -603,7 +481,7 @@ class Pool:
             first = await self._check(replica, health.FIRST_REPLY_SECONDS)
             if first is None or first == "silent":
                 first = replica.health if replica.health in health.DOUBTFUL else "serving"
-            self._note_health(replica, first)
+            verdicts.checked(self, replica, first)
             self.keep_running(self._follow_health, replica, peer)
         if not replica.is_removed:
             self.balancer.connected(replica)
@@ -612,7 +490,7 @@ class Pool:
     def _end_pending(self, replica: Replica) -> None:
         replica.is_pending = False
         if self.is_grpc:
-            self._review_doubtful()
+            verdicts.review_doubtful(self)
         replica.dialled.notify()
         self.changed.notify()
 
@@ -629,7 +507,7 @@ class Pool:
             replica.note_error(ConnectionLost("the connection ended") if is_unexplained else error)
             is_graceful = False
         # A cancellation of this task must leave the connection in service.
-        self._disconnected(replica)
+        self.disconnected(replica)
         replica.peer = None
         return is_graceful
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from ztransport._core.sending import pause_if_due
 from ztransport._errors import DeadlineExceeded, Error, WouldBlock
+from ztransport._group import verdicts
 from ztransport._group.broadcast import at_replica
 from ztransport._group.calls import report_deadline
 
@@ -126,7 +127,7 @@ def _send_to_any(call: Call, first: Replica, payload: Payload, metadata: Metadat
 
 def _send_nowait(call: Call, replica: Replica, payload: Payload, metadata: Metadata | None) -> None:
     call.pool.usable(replica).send_nowait(call.subject, payload, metadata)
-    call.pool.queued(replica)
+    verdicts.queued(call.pool, replica)
 
 
 async def _send(
@@ -140,7 +141,7 @@ async def _send(
         await peer.send(call.subject, payload, metadata=metadata, timeout=seconds)
     except Error as error:
         if not isinstance(error, DeadlineExceeded) or call.key is not None:
-            pool.report(replica, error)
+            verdicts.report(pool, replica, error)
         raise
     except BaseException as cause:
         # A busy sender is also cancelled where it only yields, which is no fault of the peer.
@@ -149,4 +150,4 @@ async def _send(
         raise
     finally:
         replica.running -= 1
-    pool.queued(replica)
+    verdicts.queued(pool, replica)

@@ -11,6 +11,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._checks import as_names
 from ztransport._formats.addresses import parse
+from ztransport._group import verdicts
 from ztransport._group.pool import STOP_SECONDS, Pool
 from ztransport._group.sources import Names, first_dials
 from ztransport.edge.upstream._load import StreamLoad
@@ -55,7 +56,7 @@ class Upstreams:
         Other messages do not: a server that is full of streams, or is stopping, sends them too.
         """
         if replica := self.pool.replicas.get(str(call.details["upstream"])):
-            self.pool.succeeded(replica)
+            verdicts.report(self.pool, replica, None)
 
     def refused(self, call: Call) -> None:
         """Count a call that has ended as if a proxy had refused it."""
