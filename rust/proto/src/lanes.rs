@@ -268,6 +268,16 @@ impl Lanes {
         Some(fragment)
     }
 
+    /// Gives the next turn to the first partly sent request whose id `is_wanted`, and produces its
+    /// next frame.
+    pub(crate) fn next_frame_of(&mut self, is_wanted: impl Fn(u64) -> bool) -> Option<Fragment> {
+        let mut keys = self.order.iter();
+        let index = keys.position(|key| matches!(key, Key::Request(id) if is_wanted(*id)))?;
+        let key = self.order.remove(index)?;
+        self.order.push_front(key);
+        self.next_frame()
+    }
+
     fn end_item(&mut self, key: Key) {
         let Some(lane) = self.lanes.get_mut(&key) else {
             return;

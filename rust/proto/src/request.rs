@@ -206,6 +206,13 @@ impl Outgoing {
                 .is_some_and(|request| request.id == id)
     }
 
+    /// The subject and the caller of an outstanding request.
+    #[must_use]
+    pub(crate) fn sender_of(&self, id: u64) -> Option<(u16, u64)> {
+        let request = self.slots.get(slot_of(id))?;
+        (request.id == id).then_some((request.subject, request.origin.caller))
+    }
+
     /// Removes a request from the table because its reply or fault has arrived. Returns the token
     /// that identifies its caller, `Some(None)` if the request was cancelled or has expired, or
     /// `None` if the id is not outstanding.

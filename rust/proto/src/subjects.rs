@@ -81,6 +81,14 @@ impl Outgoing {
         self.numbers.get(name).copied().unwrap_or_default()
     }
 
+    /// Whether the requests on a subject must arrive in order (W-19). Those are the broker's
+    /// subjects, whose messages are queued as they arrive.
+    #[must_use]
+    pub(crate) fn is_ordered(&self, number: u16) -> bool {
+        let subject = self.subjects.get(index_of(number));
+        subject.is_some_and(|one| &*one.name == "publish" || one.name.starts_with("zt/publish/"))
+    }
+
     /// Whether so many subject numbers are assigned that a new subject should try to reuse one.
     #[must_use]
     pub(crate) fn is_full(&self, max: u32) -> bool {

@@ -28,6 +28,9 @@ impl Connection {
         let bytes = size + metadata.len();
         self.check_request_credit(origin.caller, subject, size, bytes)?;
         let subject = self.assign_number(subject)?;
+        if self.output.lanes.bytes() > 0 && self.subjects.is_ordered(subject) {
+            self.put_predecessor(subject, origin.caller);
+        }
         let (position, held) = (self.output.written(), &mut self.held_by_peer);
         let id = self
             .outgoing
@@ -139,6 +142,17 @@ impl Connection {
             Limit::SendBuffer
         } else {
             Limit::ConnectionBytes
+        }
+    }
+
+    /// Writes the rest of `caller`'s partly sent request on `subject` to the send buffer, so that
+    /// the next one cannot overtake it (W-19). Those bytes already count as output, so the limit in
+    /// `check_request_credit` bounds them.
+    #[cold]
+    fn put_predecessor(&mut self, subject: u16, caller: u64) {
+        let is_predecessor = |id| self.outgoing.sender_of(id) == Some((subject, caller));
+        while let Some(frame) = self.output.lanes.next_frame_of(is_predecessor) {
+            self.output.put(frame.header, &frame.fields, &frame.payload);
         }
     }
 

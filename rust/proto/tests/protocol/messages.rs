@@ -1,5 +1,6 @@
 //! One-way messages, metadata and fragments.
 
+use ztransport_proto::event::Caller;
 use ztransport_proto::frame::{CONTINUED, Kind, LAST, METADATA};
 use ztransport_proto::{Body, Event, Limits, SendError, Time, metadata};
 
@@ -208,6 +209,34 @@ fn w_19_a_small_message_overtakes_a_large_one_on_another_subject() {
         "{events:?}"
     );
     assert!(matches!(events[2], Event::Send { subject: 1, .. }));
+}
+
+#[test]
+fn w_19_only_one_callers_publish_requests_arrive_in_order() {
+    for (first, second, second_caller, is_ordered) in [
+        ("publish", "publish", 1, true),
+        ("zt/publish/2/2/0", "zt/publish/2/2/0", 1, true),
+        ("zt/publish/2/2/0", "zt/publish/2/2/1", 1, false),
+        ("publish", "publish", 2, false),
+        ("log", "log", 1, false),
+    ] {
+        let mut pair = Pair::with_subject(Limits::default());
+        for (name, caller, bytes) in [(first, 1, 300_000), (second, second_caller, 1)] {
+            let (connection, origin) = (&mut pair.dialer.connection, Caller { token: 0, caller });
+            let subject = connection.subject(name).unwrap();
+            let body = Body::Owned(pattern(bytes).into());
+            let sent = connection.request(pair.now, subject, body, None, &[], origin);
+            sent.unwrap();
+        }
+        pair.exchange();
+        let ids: Vec<u64> = (pair.acceptor.take_events().iter())
+            .filter_map(|event| match event {
+                Event::Request { id, .. } => Some(*id),
+                _ => None,
+            })
+            .collect();
+        assert_eq!(ids[0] < ids[1], is_ordered, "{first}, {second}");
+    }
 }
 
 #[test]
