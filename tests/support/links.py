@@ -1,5 +1,6 @@
-"""A link to a server that can stall or break. Unlike a relay, it drops no bytes."""
+"""A link to a server that can lag, stall or break. Unlike a relay, it drops no bytes."""
 
+import math
 from contextlib import asynccontextmanager, suppress
 
 import trio
@@ -15,6 +16,8 @@ class Link:
         self._flowing, self._connections = trio.Event(), set()
         self._flowing.set()
         self._is_cut = False
+        self.delay = 0.0
+        """The seconds that bytes take in each direction. Once it is set, it must stay."""
 
     def stall(self):
         """Hold back all bytes, as a frozen server would."""
@@ -49,8 +52,28 @@ class Link:
         with suppress(*_ENDED):
             async for data in source:
                 await self._flowing.wait()
-                await sink.send_all(data)
+                if self.delay:
+                    await self._copy_late(data, source, sink, connection)
+                else:
+                    await sink.send_all(data)
         connection.cancel()
+
+    async def _copy_late(self, data, source, sink, connection):
+        async def deliver():
+            with suppress(*_ENDED):
+                async for due, chunk in arriving:
+                    await trio.sleep_until(due)
+                    await self._flowing.wait()
+                    await sink.send_all(chunk)
+            connection.cancel()
+
+        departing, arriving = trio.open_memory_channel(math.inf)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(deliver)
+            with departing, suppress(*_ENDED):
+                while data:
+                    departing.send_nowait((trio.current_time() + self.delay, data))
+                    data = await source.receive_some()
 
 
 @asynccontextmanager
