@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Unpack
+from typing import TYPE_CHECKING, Unpack
 
 from ztransport._core.node import Node, open_node
+from ztransport._errors import ConfigurationError
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, Limits, NodeSettings
 from ztransport.security import TLSConfig
+
+if TYPE_CHECKING:
+    import ztransport.sync
 
 LOOPBACK_ADDRESS = "127.0.0.1:0"
 
@@ -44,3 +48,27 @@ async def loopback_cluster(
             for node_id in node_ids
         ]
         yield nodes
+
+
+def crash(node: ztransport.Node | ztransport.sync.Node) -> None:
+    """End a node at once, as if its process were killed.
+
+    The node sends nothing more: it neither drains nor leaves its cluster. Its callers get
+    `ConnectionLost`, and other members declare it failed.
+
+    Its handlers are cancelled, unless they already run in a thread. Your other tasks continue, and
+    get `Closed` from the node, its groups and its cluster. Exit their blocks as usual, before a
+    new node takes the address. Crashing a closed node has no effect.
+    """
+    if not isinstance(node, Node):
+        _crash_blocking(node)
+    elif not node._is_closed:
+        node._close_now()
+
+
+def _crash_blocking(node: object) -> None:
+    from ztransport import sync  # Async programs need not load the blocking API.
+
+    if not isinstance(node, sync.Node):
+        raise ConfigurationError(f"crash takes a node of open_node, not {type(node).__name__}")
+    node._loop.call(crash, node._inner)
