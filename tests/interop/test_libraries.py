@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import subprocess
+import sys
 
 import anyio
 import grpc
@@ -20,9 +22,8 @@ from sentry_sdk.integrations.logging import EventHandler
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 
 import ztransport as zt
-import ztransport.sync
 from tests.support import tree
-from tests.support.backends import CLUSTER, AsyncioBackend, UvloopBackend, every_backend, pair
+from tests.support.backends import AsyncioBackend, UvloopBackend, every_backend, pair
 from tests.support.pages import BLOCK
 from tests.support.servicers import service, unary
 
@@ -153,11 +154,9 @@ def reported():
     sentry_sdk.get_global_scope().set_client(None)
 
 
-def with_sentry_scope(handler):
-    blocks = BLOCK.findall((tree.ROOT / "docs/guide/handlers.md").read_text())
-    exec(next(text for _, name, text in blocks if name == "sentry_scope.py"), names := {})
-    return names["with_sentry_scope"](handler)
-
+SENTRY_PROGRAM = """
+import anyio, sentry_sdk, ztransport.sync
+from ztransport.testing import loopback_cluster
 
 def fail(message):
     if message.payload:
@@ -165,31 +164,40 @@ def fail(message):
         raise KeyError
     raise ValueError
 
-
 async def fail_in_a_task(message):
     await anyio.lowlevel.checkpoint()
     fail(message)
 
-
-@every_backend
-@pytest.mark.parametrize("handler", [fail, fail_in_a_task])
-def test_the_documented_sentry_decorator_gives_each_call_its_own_scope(backend, handler, reported):
-    async def main():
-        async with pair(backend) as (server, peer):
-            server.handle("fail", with_sentry_scope(handler))
-            for user in (b"ann", b""):
-                await peer.request_many("fail", [user])
-
-    backend.run(main)
-    assert reported == ["ann", None]
-
-
-def test_the_documented_sentry_decorator_works_in_handler_threads(reported):
-    with ztransport.sync.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="n", tls=None) as node:
-        node.handle("fail", with_sentry_scope(fail))
+async def main(handler):
+    async with loopback_cluster(["n"]) as (node,):
+        node.handle("fail", with_sentry_scope(handler))
         for user in (b"ann", b""):
-            node.connect(node.address).request_many("fail", [user])
-    assert reported == ["ann", None]
+            await (await node.connect(node.address)).request_many("fail", [user])
+
+class Printing(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            print(event.get("user", {}).get("id"))
+
+sentry_sdk.get_client().transport = Printing()
+for backend, options in ("trio", {}), ("asyncio", {}), ("asyncio", {"use_uvloop": True}):
+    for handler in fail, fail_in_a_task:
+        anyio.run(main, handler, backend=backend, backend_options=options)
+with ztransport.sync.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None) as node:
+    node.handle("fail", with_sentry_scope(fail))
+    for user in (b"ann", b""):
+        node.connect(node.address).request_many("fail", [user])
+"""
+
+
+@pytest.mark.slow
+def test_sentry_as_the_guide_sets_it_up_gets_each_failure_with_its_own_user(monkeypatch):
+    """It has its own process, because Sentry patches `logging` and other libraries for good."""
+    monkeypatch.setenv("SENTRY_DSN", "")
+    blocks = BLOCK.findall((tree.ROOT / "docs/guide/handlers.md").read_text())
+    guide = next(text for _, name, text in blocks if name == "sentry_scope.py")
+    users = subprocess.check_output([sys.executable, "-c", guide + SENTRY_PROGRAM], text=True)
+    assert users.split() == ["ann", "None"] * 7
 
 
 @pytest.mark.parametrize("is_async", [False, True])
