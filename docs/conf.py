@@ -5,6 +5,7 @@ import __future__
 import ast
 import builtins
 import sys
+import tomllib
 import types
 import typing
 from pathlib import Path
@@ -38,7 +39,8 @@ sys.path[:0] = [str(ROOT / folder) for folder in ("python", "bench", "docs/_ext"
 _use_stub()
 
 project = "ztransport"
-html_title = "ztransport"
+release = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+html_title = f"ztransport {release}"
 extensions = [
     "myst_parser",
     "sphinx.ext.autodoc",

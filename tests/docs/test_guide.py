@@ -4,7 +4,7 @@ A fenced block with a file name in its info string is written to that file. A ``
 terminal session: each command follows ``$``, and its expected output follows the command. If the
 block has a name, its last command keeps running. A later block with that name shows its further
 output, or stops it with ``^C`` or ``^\\``. A Python block without a name must be an excerpt of
-the page's programs.
+the page's programs, which include the examples that it links to.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.support import tools, tree
 from tests.support.pages import BLOCK
 
 ROOT = Path(__file__).parents[2]
@@ -33,6 +34,7 @@ PAGES = [
     ROOT / "README.md",
     *sorted({*ROOT.glob("docs/guide/*.md")} - {*ROOT.glob("docs/guide/benchmark*.md")}),
 ]
+INDEX = ROOT / "examples/README.md"
 EXAMPLE = ROOT / "examples/work_queue.py"
 PAGE_SECONDS_MAX = 120
 COMMAND = re.compile(r"^(\^[C\\]|\$ (?:.*\\\n)*.*)\n", re.MULTILINE)
@@ -64,6 +66,7 @@ class Program:
     def __init__(self, command: str, folder: Path) -> None:
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         variables = {"PATH": path, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"}
+        variables["SENTRY_DSN"] = ""  # A developer's own Sentry must get nothing.
         variables["XDG_RUNTIME_DIR"] = str(folder)  # gunicorn puts its control socket there.
         self.process = subprocess.Popen(
             shlex.split(command.replace("\\\n", " ")),
@@ -146,15 +149,23 @@ def run_terminal(block: Block, folder: Path, running: dict[str, Program]) -> Non
         running[block.name].read(shown, to_end=not stays_running)
 
 
+def linked_examples(page: Path) -> list[Path]:
+    links = re.findall(r"\]\(\.\./\.\./(examples/\S+\.py)\)", page.read_text(encoding="utf-8"))
+    return [ROOT / link for link in links]
+
+
+def address_of(page: Path) -> str:
+    """Return a loopback address for this process and page, at which its fixed ports are free."""
+    number, one = os.getpid(), [*PAGES, INDEX].index(page) + 1
+    return f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{one}"
+
+
 def run_page(page: Path, folder: Path, *replacements: Path) -> None:
     """Run a page's programs. ``replacements`` stand in for its files of the same names."""
-    # All of 127.0.0.0/8 is loopback. Each test process and page gets its own address in it, so the
-    # pages' fixed port numbers are free.
-    number, one = os.getpid(), PAGES.index(page) + 1
-    address = f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{one}"
+    address = address_of(page)
     replaced = {one.name: one.read_text().replace("127.0.0.1", address) for one in replacements}
-    if page.stem == "restarts":  # It continues with the program of the previous chapter.
-        (folder / EXAMPLE.name).write_text(EXAMPLE.read_text().replace("127.0.0.1", address))
+    for example in linked_examples(page):
+        (folder / example.name).write_text(example.read_text().replace("127.0.0.1", address))
     with terminals() as running:
         for block in blocks(page, address):
             if block.kind == "console":
@@ -192,10 +203,46 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: 
     run_page(page, tmp_path)
 
 
-@pytest.mark.slow
-def test_the_work_queue_example_is_short_and_behaves_as_its_chapter_shows(tmp_path: Path) -> None:
+def test_the_work_queue_example_is_short_and_has_the_queue_of_its_chapter() -> None:
     assert len(EXAMPLE.read_text().splitlines()) < 200
-    run_page(ROOT / "docs/guide/broker.md", tmp_path, EXAMPLE)
+    jobs = blocks(ROOT / "docs/guide/broker.md", "127.0.0.1")[0].text
+    assert jobs[jobs.index("class Queue") :] in EXAMPLE.read_text()
+
+
+def test_the_hello_example_is_the_readmes() -> None:
+    shown = {name: text for kind, name, text in blocks(PAGES[0], "127.0.0.1") if kind == "python"}
+    assert shown == {one.name: one.read_text() for one in ROOT.glob("examples/hello/*.py")}
+
+
+def test_the_index_lists_every_example() -> None:
+    names = {name.split("/")[1] for name in tree.tracked() if name.startswith("examples/")}
+    assert {name for name in names if f"]({name})" not in INDEX.read_text()} == {INDEX.name}
+
+
+def run_index(folder: Path, chosen: list[Block]) -> None:
+    """Run blocks of the examples' index in a copy of their folder."""
+    for name in tree.tracked():
+        if name.startswith("examples/"):
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(tree.text_of(name).replace("127.0.0.1", address_of(INDEX)))
+    with terminals() as running:
+        for block in chosen:
+            run_terminal(block, folder / "examples", running)
+
+
+@pytest.mark.slow
+def test_the_examples_print_what_their_index_shows(tmp_path: Path) -> None:
+    *found, _edge, _worker = blocks(INDEX, address_of(INDEX))
+    run_index(tmp_path, [block for block in found if block.kind == "console"])
+
+
+@pytest.mark.slow
+@pytest.mark.tools
+def test_the_zeebe_worker_of_the_examples_runs_its_job(tmp_path: Path) -> None:
+    keys, *_, broker, edge, worker = blocks(INDEX, address_of(INDEX))
+    python = shlex.quote(str(tools.built("pyzeebe") / ".venv/bin/python"))
+    worker = worker._replace(text=worker.text.replace("python", python))
+    run_index(tmp_path, [keys, broker, edge, worker])
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
@@ -205,9 +252,12 @@ def test_every_python_code_block_in_the_guide_is_run_or_imported_by_a_command_of
     found = blocks(page, "127.0.0.1")
     text = "".join(block.text for block in found)
     programs = "".join(block.text for block in found if block.name.endswith(".py"))
+    programs += "".join(example.read_text() for example in linked_examples(page))
     for block in found:
         if block.kind == "python" and not block.name:
-            lines = (line.partition("  # ")[0] for line in block.text.splitlines())
+            lines = (
+                line.partition("  # ")[0].removesuffix("...") for line in block.text.splitlines()
+            )
             assert all(line in programs for line in lines), f"not from a program: {block.text}"
         elif block.kind == "python":
             stem = block.name.removesuffix(".py")

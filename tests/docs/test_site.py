@@ -35,6 +35,9 @@ def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
     # A built-in type must not link to a field of the same name.
     page = (tmp_path / "reference/api/peers.html").read_text(encoding="utf-8")
     assert not re.findall(r'title="ztransport[\w.]*\.(?:bytes|float|int|list|str)"', page)
+    assert f"ztransport {zt.__version__}</title>" in page
+    assert 'id="threat-model"' in (tmp_path / "security.html").read_text(encoding="utf-8")
+    assert 'href="upgrading.html' in (tmp_path / "changelog.html").read_text(encoding="utf-8")
 
 
 def exported_metrics() -> dict[str, str]:
