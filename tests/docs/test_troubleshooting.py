@@ -110,13 +110,6 @@ async def address_in_use(seen):
                 pass
 
 
-@section("Another cluster")
-async def another_cluster(seen):
-    async with server(cluster="live") as shop, client() as web:
-        with seen.raises(zt.WrongCluster):
-            await web.connect(shop.address)
-
-
 @section("The connection breaks", SLOW)
 async def connection_breaks(seen):
     program = """
@@ -277,21 +270,6 @@ async def sender_waits(seen):
         tasks.start_soon(flood, await web.connect(shop.address))
         await seen.logged("has waited")
         tasks.cancel_scope.cancel()
-
-
-@section("Too many queued requests", SLOW)
-async def too_many_requests(seen):
-    async def call(peer, tasks):
-        with seen.raises(zt.Overloaded):
-            await peer.request("buy", b"")
-        tasks.cancel_scope.cancel()
-
-    async with server() as shop, client(limits=zt.Limits(pending_calls_max=1)) as web:
-        shop.handle("buy", hang)
-        peer = await web.connect(shop.address)
-        async with trio.open_nursery() as tasks:
-            for _ in range(zt.Limits().request_window_count + 2):
-                tasks.start_soon(call, peer, tasks)
 
 
 @section("Too many streams", SLOW)

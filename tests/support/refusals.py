@@ -338,9 +338,15 @@ class Certificates:
 
 
 def table(backend: Backend, rows: list[Row]) -> str:
-    """Provoke each kind of refused connection, and return the table for docs/reference/tls.md."""
-    lines = ["| Fault | Detected by | Dialer | Listener |", "|---|---|---|---|"]
+    """Provoke each kind of refused connection, and return the table for docs/reference/tls.md.
+
+    `python -m tests.support.refusal_rows` prints it.
+    """
+    errors: dict[str, dict[str, None]] = {}
     for row in rows:
         dialer, listener = row.meet(backend, row)
-        lines.append(f"| {row.name} | {row.decides} | {dialer} | {listener} |")
-    return "\n".join(lines)
+        views = (dialer, listener) if row.decides == "dialer" else (listener, dialer)
+        ours = (str(view) for view in views if view.error is not None)
+        errors.setdefault(row.name, {}).update(dict.fromkeys(ours))
+    lines = [f"| {fault} | {', '.join(names)} |" for fault, names in errors.items()]
+    return "\n".join(["| Fault | Error |", "|---|---|", *lines])
