@@ -177,9 +177,7 @@ def sections(record: Path) -> list[tuple[Path, str]]:
 def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[Path, str]]:
     _publishable.check_comparison(record, found)
     if "tables" in found:
-        # The pages may show only some of the tables. If they show none, the first one reports that.
-        names = [name for name in found["tables"] if _page_with(name)] or found["tables"]
-        return [_stored_table(record, found, name) for name in names]
+        return [_stored_table(record, found, name) for name in found["tables"]]
     origin = f"Measured {readme.machine(found)}."
     match found["kind"]:
         case "contenders" if _is_only_wakeups(found):
@@ -212,13 +210,6 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
     raise SystemExit(f"no page shows a record of the kind {found['kind']!r}")
 
 
-def _page_with(mark: str) -> Path | None:
-    for page in sorted(Path("docs").rglob("*.md")):
-        if f"<!-- {mark}: " in page.read_text(encoding="utf-8"):
-            return page
-    return None
-
-
 def _stored_table(record: Path, found: records.Record, name: str) -> tuple[Path, str]:
     """Return the page with the mark `name`, and the record's table of that name with its origin.
 
@@ -227,8 +218,9 @@ def _stored_table(record: Path, found: records.Record, name: str) -> tuple[Path,
     build = found["environment"]["python_build"]
     origin = f"Measured by `{found['command']}` {readme.machine(found)} ({build})."
     parts = [found["tables"][name], *_failed_checks(found, name), origin]
-    if page := _page_with(name):
-        return page, _marked(name, record, [" ".join(parts)])
+    for page in sorted(Path("docs").rglob("*.md")):
+        if f"<!-- {name}: " in page.read_text(encoding="utf-8"):
+            return page, _marked(name, record, [" ".join(parts)])
     raise SystemExit(f"no page in docs has the mark '<!-- {name}: RECORD -->' to write behind")
 
 
