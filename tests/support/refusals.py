@@ -338,10 +338,7 @@ class Certificates:
 
 
 def table(backend: Backend, rows: list[Row]) -> str:
-    """Provoke each kind of refused connection, and return the table for docs/reference/tls.md.
-
-    `python -m tests.support.refusal_rows` prints it.
-    """
+    """Provoke each kind of refused connection, and return the table for docs/reference/tls.md."""
     errors: dict[str, dict[str, None]] = {}
     for row in rows:
         dialer, listener = row.meet(backend, row)

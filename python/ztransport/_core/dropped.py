@@ -22,6 +22,8 @@ STALL_SECONDS: Final = 30.0
 """How long a handler may stay blocked by a full window before its dropped stream is reset."""
 
 _FIRST_WINDOW_BYTES: Final = 256 << 10
+"""An abandoned download is reset after this much, which any unread stream may hold anyway."""
+
 _MESSAGE_OVERHEAD_BYTES: Final = 256
 
 
