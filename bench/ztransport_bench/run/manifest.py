@@ -16,6 +16,7 @@ from ztransport_bench.analysis.record import (
     KIND,
     MANIFEST,
     SCHEMA_VERSION,
+    WINDOWS,
     Record,
     RunDirectory,
     open_run,
@@ -183,6 +184,12 @@ def opened(directory: Path, new: Record) -> RunDirectory:
 
     Raises BenchError.
     """
+    with suppress(OSError, BenchError):  # `open_run` or `create` reports it below.
+        if (
+            not (directory / WINDOWS).stat().st_size
+            and not open_run(directory).manifest["complete"]
+        ):
+            (directory / MANIFEST).unlink()  # Without a window, there is nothing to keep.
     if not (directory / MANIFEST).exists():
         seed = secrets.randbits(DRAWN_SEED_BITS) if new["seed"] is None else new["seed"]
         return RunDirectory.create(directory, {**new, "seed": seed})
@@ -222,7 +229,8 @@ def differs(old: Record, new: Record) -> str | None:
         was, now = old["scenario"].get(name), new["scenario"].get(name)
         if was != now and name not in measured:
             if name == "custom":
-                return f"begun with another workload, or with other code: {as_before}"
+                cause = "begun with another workload, or with other code"
+                return f"{cause}: restore that and {as_before}"
             what = SETTINGS.get(name, name)
             return f"begun with other {what}, {_listed(was)} and not {_listed(now)}: {as_before}"
     if any(old.get(name) != new.get(name) for name in ("label", "negotiated")):
