@@ -138,7 +138,7 @@ def run_command(
         Text,
         _option(
             "MODULE:FUNCTION",
-            "Sync or async function that adds your servicers to the gRPC server it is given.",
+            "Function or async context manager that sets up the node or gRPC server it is given.",
             WORKLOAD,
         ),
     ] = None,
@@ -146,8 +146,7 @@ def run_command(
         Text,
         _option(
             "NAME",
-            "Unary package.Service/Method of a servicer or target, "
-            "or ZT/1 subject (default: echo).",
+            "Subject or unary package.Service/Method of a servicer or target (default: echo).",
             WORKLOAD,
         ),
     ] = None,

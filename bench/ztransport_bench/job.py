@@ -5,17 +5,20 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from pathlib import Path
 
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.record import Run, RunDirectory
 from ztransport_bench.analysis.sweep import sweep_of
-from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.errors import BenchError, _WrongProtocol
 from ztransport_bench.plan import options
 from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.targets import GRPC
+from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.report import export
-from ztransport_bench.run import manifest, runner
+from ztransport_bench.run import _start_up, manifest, runner
 from ztransport_bench.run.hosts import Hosts
 
 __all__ = ["Job"]
@@ -42,7 +45,7 @@ class Job:
     def run(self, tell: runner.Told, provisional: runner.Shown = lambda _: None) -> RunDirectory:
         """Measure, or resume an unfinished run of the same settings. Raises BenchError."""
         with self._hosts() as hosts:
-            self.profile = hosts.checked(self.profile)
+            self.profile = self._checked(hosts, tell)
             new = manifest.planned(self.profile, hosts, self._seed, self._command)
             self.directory = self.directory or manifest.directory_for(new, self._results)
             return runner.run(
@@ -56,6 +59,23 @@ class Job:
                 planned=new,
                 checks=self._checks,
             )
+
+    def _checked(self, hosts: Hosts, tell: runner.Told) -> Profile:
+        """Try the user's code. That corrects a protocol that was guessed from a method's name."""
+        work = self.profile.custom
+        if not (work and work.handler):
+            return hosts.checked(self.profile)
+        limit = f"up to {_start_up.START_S_MAX:.0f} s"
+        line = f"waiting for the start-up of {work.handler.name}, for {limit}"
+        try:
+            with _start_up.if_slow(lambda: tell(line)):
+                return hosts.checked(self.profile)
+        except _WrongProtocol:
+            if self.settings.pattern:
+                raise
+        self.settings = replace(self.settings, pattern="request" if work.protocol == GRPC else GRPC)
+        self.profile = replace(self.profile, custom=profile_of(self.settings).custom)
+        return self._checked(hosts, tell)
 
     def _checks(self, record: RunDirectory) -> Iterator[tuple[str, str, float]]:
         """Yield what needs sustained load. The caller records each before it takes the next."""

@@ -403,8 +403,9 @@ def _without_files(own: dict[str, Any]) -> dict[str, Any]:
     kept = {name: own[name] for name in given if name in OF_THE_ID or name not in known}
     if given & {*settings.OF_A_WORKLOAD}:
         kept["size"] = settings.SIZE
-    if given & {"servicer", "server"}:
-        kept["pattern"] = "grpc"
+    chosen = settings.Settings(**{name: own[name] for name in given & known})
+    if given & {"servicer", "server"} and settings._implies_grpc(chosen):
+        kept.setdefault("pattern", "grpc")
     return kept
 
 

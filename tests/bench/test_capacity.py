@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ztransport_bench.plan import payloads, workloads
+from ztransport_bench.plan import workloads
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.run import calibration, capacity
@@ -257,12 +257,6 @@ def test_a_probe_whose_only_call_fails_is_repeated_for_longer():
 
 def test_late_replies_of_the_built_in_echo_lengthen_no_window():
     assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.025))
-
-
-def test_an_open_loop_window_ends_before_a_payload_functions_bodies_run_out():
-    work = replace(WORK, payload_bytes=1 << 20, bodies=payloads.Bodies(function=Handler("m:f", ())))
-    seconds = calibration.open_window_s(replace(QUICK, custom=work), 1_000, 1e-4)
-    assert 0 < (seconds + QUICK.warm_up_s) * 1_000 * work.payload_bytes < payloads.BYTES_MAX
 
 
 @pytest.mark.parametrize("name", ["request-128", "connect-128"])

@@ -15,6 +15,10 @@ from ztransport_bench.analysis.record import Record
 
 LATE_SHARE = 0.01
 """The share of the requests that a budget for the p99 allows to be late."""
+CUT_S_MIN = 5.0
+"""A sustained load that was cut to less than this, and by over half, confirms no budget: it would
+miss even a frequent pause.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +43,20 @@ class Tail:
     slowest_us: float | None
     p99_interval: Estimate | None
     shed: int = 0
+    server_cpu_us: float | None = None
+    """The CPU time of the server's side for a message. Sustained load includes background work."""
+    _unsent: int = 0
+    """The `lost` requests that the load generator could not send."""
+    _planned_s: float = 0.0
+    """The length of a sustained load if all its messages had fitted in memory."""
+
+    @property
+    def _is_cut(self) -> bool:
+        return self.seconds < self._planned_s
+
+    @property
+    def _is_too_short(self) -> bool:
+        return self.seconds < min(CUT_S_MIN, self._planned_s / 2)
 
 
 def is_unbroken(window: Record) -> bool:
@@ -67,6 +85,7 @@ def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
     interval = resampled.estimate() if resampled else None
     lengths = [window.get("seconds_asked") or window["seconds"] for window in windows]
     offered = metrics.outcomes(windows)["offered"]
+    cpu_us = sum((metrics.value(one, metrics.SERVER_CPU) or 0) * one["count"] for one in windows)
     return Tail(
         seconds=sum(lengths),
         window_s=max(lengths),
@@ -78,4 +97,7 @@ def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
         slowest_us=slowest,
         p99_interval=interval.scaled(p99 / interval.median) if interval and p99 else None,
         shed=refused,
+        server_cpu_us=cpu_us / count if cpu_us else None,
+        _unsent=sum(window.get("errors", {}).get("Unsent", 0) for window in windows),
+        _planned_s=sum(window.get("seconds_planned", 0) for window in windows),
     )

@@ -19,6 +19,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from ztransport_bench.analysis import (
+    _background,
     _staircase,
     _states,
     _tails,
@@ -275,6 +276,8 @@ class Summary:
     """The windows of the search for each variant's capacity."""
     _checks: list[Scene] = field(default_factory=list)
     """The sustained loads at rates that no scene has, each for one variant."""
+    background_share: float = 0.0
+    """The part of the user's server's CPU time that fell between windows; 0 if that is ordinary."""
 
     def as_json(self) -> dict[str, Any]:
         """Return the summary as dictionaries and lists, ready for JSON.
@@ -306,7 +309,8 @@ def summarise(run: Run) -> Summary:
     checks = [_check(run, one) for one in long if scene_key(one) not in groups]
     counts = len(windows), invalid, run.cut, disturbed, throttled
     scenes, checks = (_with_states(part, run.manifest) for part in (scenes, checks))
-    return Summary(run.manifest, scenes, *counts, _staircase.steps_of(run), checks)
+    background = _background.of(run.windows, run.manifest)
+    return Summary(run.manifest, scenes, *counts, _staircase.steps_of(run), checks, background)
 
 
 def _with_states(scenes: list[Scene], manifest: Record) -> list[Scene]:

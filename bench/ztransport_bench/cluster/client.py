@@ -18,6 +18,7 @@ from distributed.versions import VersionMismatchWarning
 from ztransport_bench.cluster import worker
 from ztransport_bench.host.errors import BenchError, HandlerError
 from ztransport_bench.plan.settings import Settings
+from ztransport_bench.run import _start_up
 from ztransport_bench.run.agent import Agent
 from ztransport_bench.run.hosts import HostLost, Hosts
 
@@ -27,6 +28,7 @@ ROLES = ("generator", "proxy", "gateway", "broker")
 CONNECT_S_MAX = 10.0
 CALL_S_MAX = 60.0
 """The timeout of a call to a Dask worker. The length of one measurement is added to it."""
+STARTS_USER_CODE = ("check_handler", "start_server")
 
 
 class Remote:
@@ -44,15 +46,16 @@ class Remote:
         return partial(self._call, method)
 
     def _call(self, method: str, *args: object, **kwargs: object) -> Any:
-        found = self._on_worker(worker.call, self._run, method, args, kwargs)
+        more_s = _start_up.WAIT_S_MAX if method in STARTS_USER_CODE else 0.0
+        found = self._on_worker(worker.call, self._run, method, args, kwargs, more_s=more_s)
         if isinstance(found, BenchError):
             raise found if isinstance(found, HandlerError) else type(found)(f"{self.name}: {found}")
         return found
 
-    def _on_worker(self, function: Callable[..., Any], *args: object) -> Any:
+    def _on_worker(self, function: Callable[..., Any], *args: object, more_s: float = 0.0) -> Any:
         if self._is_over.is_set():
             raise HostLost(f"worker {self.name} is lost")
-        where = {"workers": [self._address], "callback_timeout": self._call_s_max}
+        where = {"workers": [self._address], "callback_timeout": self._call_s_max + more_s}
         try:
             return self._client.run(function, *args, **where)[self._address]
         except OSError as error:

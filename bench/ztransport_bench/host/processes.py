@@ -130,6 +130,10 @@ class Program:
         """Send SIGKILL to the process group, so that `close` need not wait for a drain."""
         self._signal(signal.SIGKILL)
 
+    def terminate(self) -> None:
+        """Send SIGTERM to the process group, so that it shuts down while others are closed."""
+        self._signal(signal.SIGTERM)
+
     def close(self) -> None:
         """Terminate the process group, with SIGKILL if SIGTERM is ignored, and wait for it."""
         self._signal(signal.SIGTERM)

@@ -31,8 +31,8 @@ class Handler:
     `option` is the command-line flag that named the function.
 
     A trial run (`run.preflight`) fills in the rest: `code` is a hash of all the user's code that
-    the function can reach, `busy_s` the time for which a call keeps other calls from running, and
-    `blocked_s` the part of that time without CPU use.
+    the function can reach, `busy_s` the time for which a call keeps other calls from running,
+    `blocked_s` the part of that time without CPU use, and `start_s` the time to start a server.
     """
 
     name: str
@@ -44,6 +44,7 @@ class Handler:
     busy_s: float = 0.0
     blocked_s: float = 0.0
     option: str = "--handler"
+    start_s: float = 0.0
 
     @property
     def module(self) -> str:
@@ -65,7 +66,7 @@ class Handler:
         """Import the function. Raises BenchError if it is missing, and any error of its module."""
         sys.path[:0] = self.paths
         found = pickle.loads(self.pickled) if self.pickled else self._imported()
-        if not callable(found) or isinstance(found, type):
+        if not callable(found) or (isinstance(found, type) and not hasattr(found, "__aenter__")):
             raise BenchError(f"{self.title} is not a function: name one")
         function: Callable[..., Any] = found
         return function

@@ -288,9 +288,12 @@ def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | Non
     if pattern == "connect" and settings.connections is not None:
         in_flight = in_flight or connections
     publishes = traffic == "publish"
+    called = method or PATTERNS[pattern]
+    if method and pattern not in ("request", GRPC):
+        called = f"{PATTERNS[pattern]}, {method}"
     return Workload(
         name=CUSTOM,
-        title=f"{method or PATTERNS[pattern]}, {_shown_payload(size, payload)}",
+        title=f"{called}, {_shown_payload(size, payload)}",
         pattern=cast("Any", traffic),
         via="gateway" if pattern in THROUGH_GATEWAY else "broker",
         payload_bytes=size,
@@ -318,10 +321,24 @@ def _pattern(settings: Settings, endpoints: Sequence[Target]) -> str:
         if given not in (None, "request", GRPC):
             raise BenchError(f"--pattern {given}: a target gets requests; leave it out")
         return GRPC if any(one.protocol == GRPC for one in endpoints) else "request"
-    flags = settings.given("servicer", "server", "method", "descriptor_set")
+    flags = settings.given("server", "descriptor_set")
     if flags and given not in (None, GRPC):
-        raise BenchError(f"{flags[0]} is for gRPC, not for --pattern {given}: leave one out")
-    return given or (GRPC if flags else "request")
+        flag = f"with {flags[0]}, --servicer" if settings.servicer else flags[0]
+        raise BenchError(f"{flag} is for gRPC, not for --pattern {given}: leave one out")
+    return given or (GRPC if _implies_grpc(settings) else "request")
+
+
+def _implies_grpc(settings: Settings) -> bool:
+    """Guess the protocol without `--pattern`. The trial of a servicer corrects a wrong guess.
+
+    A gRPC method may be written with dots, like a subject, but by convention it has capitals.
+    """
+    if settings.given("server", "descriptor_set"):
+        return True
+    method = str(settings.method or "").strip()
+    if not messages.METHOD.fullmatch(method) or settings.loop == "trio":
+        return False
+    return "/" in method or not method.islower() or variants.EDGE in settings.names("variant")
 
 
 def _call(
@@ -332,7 +349,8 @@ def _call(
     callees = [one.title for one in endpoints if one.protocol == GRPC] or settings.given("servicer")
     if settings.method is None:
         if needing := callees or settings.given("descriptor_set"):
-            raise BenchError(f"{needing[0]} needs --method package.Service/Method")
+            subject = "" if pattern == GRPC else "SUBJECT, or for gRPC "
+            raise BenchError(f"{needing[0]} needs --method {subject}package.Service/Method")
         return None, payload
     if not endpoints and not callees:
         raise BenchError("--method names a call of --servicer or --target: give one of them")
@@ -359,7 +377,9 @@ def _metadata(settings: Settings, pattern: str) -> payloads.Metadata:
 
 def _handler(settings: Settings, *, publishes: bool) -> handlers.Handler | None:
     loop = settings.loop and _choice("--loop", settings.loop, handlers.LOOPS)
-    if settings.handler is None:
+    if settings.handler is not None and settings.servicer is not None:
+        raise BenchError("--servicer registers its own handlers: leave out --handler")
+    if (given := settings.servicer if settings.handler is None else settings.handler) is None:
         if loop:
             raise BenchError("--loop chooses the event loop of a handler: give --handler too")
         return None
@@ -367,7 +387,7 @@ def _handler(settings: Settings, *, publishes: bool) -> handlers.Handler | None:
         if loop not in (None, "trio"):
             raise BenchError(f"--loop {loop}: the broker's queues need Trio; leave it out")
         loop = "trio"
-    return _function(settings.handler, settings.base, loop, "--handler")
+    return _function(given, settings.base, loop, *settings.given("handler", "servicer"))
 
 
 def _servicer(settings: Settings) -> handlers.Handler | None:

@@ -15,6 +15,8 @@ from typing import Any
 
 from ztransport_bench import proxies
 from ztransport_bench.host import cpu, environment, machine, tls_settings
+from ztransport_bench.host._memory import Sampler
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import placement, spare_core
 from ztransport_bench.host.processes import LOOPBACK, needing_room, scratch_folder
 from ztransport_bench.plan.payloads import Bodies
@@ -22,9 +24,9 @@ from ztransport_bench.plan.targets import Target
 from ztransport_bench.plan.variants import EDGE, Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.proxies import KINDS, Ports, Tool, relay
-from ztransport_bench.run import edge, preflight
-from ztransport_bench.run.bodies import SAMPLES, Supply
-from ztransport_bench.run.driver import Asked, Generator, Result
+from ztransport_bench.run import edge, preflight, server
+from ztransport_bench.run.bodies import SAMPLES, SURVEYED, Supply
+from ztransport_bench.run.driver import SUBJECT, Asked, Generator, Result
 from ztransport_bench.run.stack import NETWORK, Endpoint, Site, Stack
 from ztransport_bench.run.tap import capture
 
@@ -58,6 +60,7 @@ class Agent:
         self._payload_files: dict[bytes, Path] = {}
         self._work: Workload | None = None
         self._job: Path | None = None
+        self._sampler: Sampler | None = None
         self._supply: Supply | None = None
         self._credentials: edge.Credentials | None = None
         self._pems: dict[str, dict[str, str]] = {}
@@ -120,7 +123,9 @@ class Agent:
         with needing_room(self._folder):
             if bodies.function is not None:
                 bodies = Bodies(function=preflight.shipped(bodies.function, self._folder))
-            supply = Supply(bodies, self._folder, SAMPLES + own, generators)
+            supply = Supply(
+                bodies, self._folder, (SURVEYED if bodies.function else SAMPLES) + own, generators
+            )
         self._supply = self._cleanup.enter_context(closing(supply))
 
     def close(self) -> None:
@@ -138,6 +143,7 @@ class Agent:
         self._site = Site(self.files, self._folder, cores, ports, self._job, self._work, cluster)
 
     def _stop_all(self) -> None:
+        self.watched_memory()
         with ExitStack() as cleanup:
             for stack in self.stacks.values():
                 cleanup.callback(stack.close)
@@ -166,8 +172,17 @@ class Agent:
     ) -> Endpoint:
         """Start a broker, or a gateway in front of one."""
         host = self._host if public else LOOPBACK
+        try:
+            with needing_room(self._folder):
+                return self._stack(variant).start_server(self._site, role, host, broker)
+        except BenchError:
+            self.raise_handler_failure()
+            raise
+
+    def launch_broker(self, variant: Variant, role: str, *, public: bool) -> None:
+        """Begin a broker's start-up, for which `start_server` then waits."""
         with needing_room(self._folder):
-            return self._stack(variant).start_server(self._site, role, host, broker)
+            self._stack(variant).launch(self._site, role, self._host if public else LOOPBACK, None)
 
     def start_proxy(
         self, variant: Variant, role: str, upstreams: Mapping[str, Endpoint], *, public: bool
@@ -231,6 +246,12 @@ class Agent:
         assert self._generator is not None  # `Session` calls `start_generator` first
         return self._generator
 
+    def make_bodies(self, spec: Asked) -> float:
+        """Call the payload function, and return the share of a window that its bodies last for."""
+        assert self._supply is not None  # `Session` has called `open_bodies`
+        with needing_room(self._folder):
+            return self._supply.make(spec)
+
     def prepare(self, spec: Asked) -> None:
         """Make the load generator connect and warm up for the measurement that `spec` describes."""
         kept_max = min(KEPT_CONNECTIONS_MAX, environment.descriptors()[1] // 2)
@@ -244,8 +265,7 @@ class Agent:
         if spec.work.payload is not None:
             line["payload_file"] = str(self._payload_file(spec.work.payload))
         if spec.work.bodies is not None and self._supply is not None:
-            with needing_room(self._folder):
-                line |= self._supply.prepare(spec)
+            line |= self._supply.options()
         self.generator.prepare(line)
 
     def _payload_file(self, payload: bytes) -> Path:
@@ -258,6 +278,8 @@ class Agent:
 
     def _line(self, spec: Asked, port: int, host: str) -> dict[str, Any]:
         line = spec.line(port, self.files, host)
+        if self._job and not (spec.work.handler or spec.variant._is_reference):
+            line["subject"] = server.PROBE if spec.subject == SUBJECT else spec.subject
         if spec.variant.shape == EDGE and self._credentials is not None:
             own = {**dict(spec.work.metadata), "authorization": self._credentials.authorization}
             line["metadata"] = list(own.items())
@@ -291,6 +313,16 @@ class Agent:
             return None
         cores = self._site.cores(variant)
         return replace(cpu.read(pids, {cores[role] for role in pids}), cores=cores)
+
+    def watch_memory(self, variant: Variant, entry: str) -> None:
+        """Start sampling the memory of a variant's broker."""
+        self.watched_memory()
+        self._sampler = Sampler(self._stack(variant).pids_of(entry).get("broker", []))
+
+    def watched_memory(self) -> list[int]:
+        """Stop sampling, and return the bytes at the end of each second."""
+        sampler, self._sampler = self._sampler, None
+        return sampler.stop() if sampler else []
 
     def capture(self, variant: Variant) -> dict[str, object]:
         """Send traffic through a variant's encrypted hop, and return its TLS parameters."""

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
+import os
 import pickle
 import random
 import sys
 from pathlib import Path
+from typing import Any
 
 from ztransport_bench.host.errors import HandlerError
 from ztransport_bench.host.processes import ANSWER_S_MAX, Role
@@ -15,11 +17,15 @@ from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.run import body_maker
 from ztransport_bench.run.driver import Asked, Result
 
-__all__ = ["SAMPLES", "Supply"]
+__all__ = ["SAMPLES", "SURVEYED", "Supply"]
 
 SAMPLES = 6
 """The number of bodies used for the trial run of the user's handler. They get the first message
 numbers.
+"""
+SURVEYED, SURVEY_S = 4_000, 2.0
+"""The mean size, which bounds the messages in flight, comes from the bodies up to this number, or
+from as many as this time allows. The measurements get the later numbers.
 """
 CLOSED_MARGIN, COUNT_MIN = 2.0, 64
 """A closed-loop measurement gets `CLOSED_MARGIN` times the message bodies that the previous one
@@ -52,21 +58,35 @@ class Supply:
         """Return the first few message bodies, and a hash of the user's code that made them."""
         if self._maker is None:
             return list(self._bodies.files[:SAMPLES]), ""
-        code = self._make(SAMPLES, with_hash=True)
+        code = self._make(SAMPLES, hash=True)["code"]
         return payloads.unpacked(self._file.read_bytes()), code
 
-    def prepare(self, spec: Asked) -> dict[str, object]:
-        """Write one measurement's bodies; return the load generator options that name them."""
-        if self._maker is None:
-            return {"bodies_file": str(self._file), "bodies_repeat_from": self._next}
+    def mean_bytes(self) -> int:
+        """Estimate the mean size of a payload function's bodies."""
+        made = self._make(SURVEYED - self._next, seconds=SURVEY_S, file=os.devnull)
+        return int(made["bytes"] // made["count"])
+
+    def options(self) -> dict[str, object]:
+        """Return the load generator's options that name the next measurement's bodies."""
+        cycle = {"bodies_repeat_from": self._next} if self._maker is None else {}
+        return {"bodies_file": str(self._file), **cycle}
+
+    def make(self, spec: Asked) -> float:
+        """Write a payload function's bodies for one measurement.
+
+        Returns the share of an open loop's length that they last for, as memory is limited.
+        """
         seconds = spec.seconds + spec.warm_up_s
         if spec.rate is None:
             count = CLOSED_MARGIN * self._rates.get(spec.variant.name, 0) * seconds
             count += 4 * spec.work.in_flight
         else:
             count = spec.rate * seconds + POISSON_DEVIATIONS * math.sqrt(spec.rate * seconds)
-        self._make(COUNT_MIN + math.ceil(count), ANSWER_S_MAX * max(1.0, seconds))
-        return {"bodies_file": str(self._file)}
+        made = self._make(COUNT_MIN + math.ceil(count), ANSWER_S_MAX * max(1.0, seconds))["count"]
+        if spec.rate is None or made >= count:
+            return 1.0
+        half = POISSON_DEVIATIONS / 2  # Solve the formula of `count` for the expected sends.
+        return (math.sqrt(made + half**2) - half) ** 2 / (spec.rate * seconds)
 
     def note(self, spec: Asked, result: Result) -> None:
         """Note how many bodies a measurement sent.
@@ -79,17 +99,15 @@ class Supply:
         elif spec.rate is None:
             self._rates[spec.variant.name] = result["sent"] / result["seconds"]
 
-    def _make(
-        self, count: int, seconds_max: float = ANSWER_S_MAX, *, with_hash: bool = False
-    ) -> str:
+    def _make(self, count: int, seconds_max: float = ANSWER_S_MAX, **more: object) -> Any:
         assert self._maker is not None  # only called if there is a payload function
         numbers = [self._next, self._next + count * self._step, self._step]
-        self._maker.tell({"numbers": numbers, "file": str(self._file), "hash": with_hash})
+        self._maker.tell({"numbers": numbers, "file": str(self._file), **more})
         reply = self._maker.answer(seconds_max)
         if "error" in reply:
             raise HandlerError(reply["error"])
         self._next += reply["count"] * self._step
-        return str(reply["code"])
+        return reply
 
     def close(self) -> None:
         """Terminate the process that runs the payload function."""

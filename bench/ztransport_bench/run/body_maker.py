@@ -7,9 +7,11 @@ message numbers, which it writes to a file in the load generator's format.
 from __future__ import annotations
 
 import json
+import math
 import pickle
 import sys
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -22,18 +24,26 @@ from ztransport_bench.run import user_code
 __all__ = ["main"]
 
 
-def _bodies(function: Callable[[int], Any], numbers: range) -> Iterator[bytes]:
-    """Yield the body for each message number, up to the load generator's memory limit."""
-    total, most = 0, payloads.SIZE_MAX - TIMESTAMP_BYTES
-    for number in numbers:
-        made = function(number)
-        if not isinstance(made, bytes | bytearray | memoryview):
-            raise TypeError(f"it must return bytes, not {type(made).__name__}")
-        if len(body := bytes(made)) > most:
-            raise ValueError(f"a body must have at most {most:,} bytes, not {len(body):,}")
-        yield body
-        if (total := total + len(body)) >= payloads.BYTES_MAX:
-            return
+def _write(function: Callable[[int], Any], request: dict[str, Any]) -> dict[str, int]:
+    """Write the body for each message number, up to the load generator's memory limit."""
+    count = total = 0
+    end = time.monotonic() + request.get("seconds", math.inf)
+    with Path(request["file"]).open("wb") as file:
+        for number in range(*request["numbers"]):
+            body = _checked(function(number))
+            file.write(payloads.packed([body]))
+            count, total = count + 1, total + len(body)
+            if total >= payloads.BYTES_MAX or time.monotonic() > end:
+                break
+    return {"count": count, "bytes": total}
+
+
+def _checked(made: object) -> bytes:
+    if not isinstance(made, bytes | bytearray | memoryview):
+        raise TypeError(f"it must return bytes, not {type(made).__name__}")
+    if len(body := bytes(made)) > (most := payloads.SIZE_MAX - TIMESTAMP_BYTES):
+        raise ValueError(f"a body must have at most {most:,} bytes, not {len(body):,}")
+    return body
 
 
 def main() -> None:
@@ -43,9 +53,8 @@ def main() -> None:
     try:
         function = maker.load()
         for request in map(json.loads, sys.stdin):
-            bodies = list(_bodies(function, range(*request["numbers"])))
-            Path(request["file"]).write_bytes(payloads.packed(bodies))
-            reply({"count": len(bodies), "code": request["hash"] and user_code.digest()})
+            written = _write(function, request)
+            reply({**written, "code": request.get("hash") and user_code.digest()})
     except BenchError as error:
         reply({"error": str(error)})
     except (Exception, SystemExit) as error:

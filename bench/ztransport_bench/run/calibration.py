@@ -10,7 +10,7 @@ from statistics import geometric_mean, median
 from ztransport_bench.analysis import metrics, statuses, validity
 from ztransport_bench.host import environment
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.plan import payloads, variants
+from ztransport_bench.plan import variants
 from ztransport_bench.plan.settings import CUSTOM, SERVERS
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import SENDS_MIN, Profile, Workload
@@ -84,10 +84,6 @@ them all at once, so they must fit into the listen backlog.
 LATENCY_FACTOR = 4
 SENDS_MAX = 16e6
 """The most messages that the load generator can schedule in one open-loop measurement."""
-BODIES_SHARE = 0.5
-"""The part of the room for a payload function's bodies that an open loop plans to use. The rest is
-for the warm-up, and for the variation of arrivals and sizes.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,7 +214,7 @@ class Calibrator:
         That is 0 for a variant that fails for another reason, which its windows will report.
         """
         seconds = max(PROBE_S, LATENCIES_MIN * found.latency_s, _grown_s(found.tail_s))
-        seconds = min(max(seconds, SENDS_MIN / rate), _sends_max(self._work) / rate)
+        seconds = min(max(seconds, SENDS_MIN / rate), SENDS_MAX / rate)
         most = in_flight_max(self._work, rate, peak, found.latency_s)
         asked = replace(self._probe(name, self._work, seconds), rate=rate, in_flight_max=most)
         achieved = []
@@ -383,19 +379,12 @@ def open_window_s(
 ) -> float:
     """Return a variant's seconds at this rate per repetition, which `open_windows` divides."""
     seconds = max(profile.open_s_at(rate, name), LATENCIES_MIN * latency_s, _grown_s(tail_s))
-    return min(seconds, _sends_max(profile.custom) / rate)
+    return min(seconds, SENDS_MAX / rate)
 
 
 def unbroken_window_s(profile: Profile, rate: float) -> float:
     """Return the length of the final sustained load at this rate."""
-    return min(profile.unbroken_s(rate), _sends_max(profile.custom) / rate)
-
-
-def _sends_max(work: Workload | None) -> float:
-    """Return the most messages to plan for an open loop, which must not run out of bodies."""
-    if work and work.bodies and work.bodies.function:
-        return min(SENDS_MAX, BODIES_SHARE * payloads.BYTES_MAX / max(1, work.payload_bytes))
-    return SENDS_MAX
+    return min(profile.unbroken_s(rate), SENDS_MAX / rate)
 
 
 def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:

@@ -64,6 +64,8 @@ class Asked:
     """If set, a closed loop ends after this many calls."""
     round: int = 0
     """Each round has other arrival times, but the topic and connections of its `seed`."""
+    is_sustained: bool = False
+    """Whether this is the final sustained load, which is recorded for each second."""
 
     @property
     def subject(self) -> str:
@@ -167,6 +169,12 @@ class Measured:
     said: Result
     spent: Spent
     expected: Mapping[str, str] = field(default_factory=lambda: NEGOTIATED)
+    share: float = 1.0
+    """The part of the planned length that the bodies of a payload function lasted for."""
+    between: Mapping[str, float] | None = None
+    """The `seconds` since the previous window of the user's server, and its `cpu_s` in them."""
+    memory_bytes: Sequence[int] = ()
+    """The server's memory in each second of a sustained load."""
 
 
 def merged(results: Sequence[Result]) -> Result:
@@ -190,6 +198,10 @@ def merged(results: Sequence[Result]) -> Result:
             for name in ("errors", "statuses")
         },
         "seconds": max(one["seconds"] for one in results),
+        "per_second": [
+            _merged_second(parts)
+            for parts in zip(*(one.get("per_second", ()) for one in results), strict=True)
+        ],
         "histograms": {
             kind: histograms.encoded(
                 histograms.merged(histograms.decoded(one, kind) for one in results)
@@ -197,6 +209,12 @@ def merged(results: Sequence[Result]) -> Result:
             for kind in histograms.KINDS
         },
     }
+
+
+def _merged_second(parts: Sequence[Result]) -> Result:
+    """Percentiles cannot be added up, so a second has those of its slowest generator."""
+    worst = {name: max(part[name] or 0 for part in parts) or None for name in parts[0]}
+    return {**worst, "count": sum(part["count"] for part in parts)}
 
 
 class Generator:

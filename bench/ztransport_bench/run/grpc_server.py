@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import inspect
 import itertools
 import math
 import pickle
@@ -22,7 +21,8 @@ import grpc
 
 import ztransport as zt
 import ztransport.grpc
-from ztransport_bench.run import user_code
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.run import _servicer, _start_up, user_code
 
 if TYPE_CHECKING:
     from ztransport_bench.run.server import Job
@@ -37,8 +37,8 @@ async def _echo(request: bytes, _: object) -> bytes:
     return request
 
 
-async def _started(options: argparse.Namespace, register: Callable[..., Any]) -> tuple[Any, str]:
-    """Start the server, and return it with its address."""
+def _server(options: argparse.Namespace) -> Any:
+    """Create a server with the echo."""
     server: Any
     if options.server == "grpcio":
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
@@ -48,14 +48,17 @@ async def _started(options: argparse.Namespace, register: Callable[..., Any]) ->
     service, method = options.echo.split("/")
     methods: Any = {method: grpc.unary_unary_rpc_method_handler(_echo)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, methods)])
-    if inspect.isawaitable(added := register(server)):
-        await added
+    return server
+
+
+async def _start(server: Any, options: argparse.Namespace) -> str:
+    """Start the server, and return its address."""
     if options.plaintext:
         port = server.add_insecure_port(options.listen)
     else:
         port = server.add_secure_port(options.listen, _credentials(options))
     await server.start()
-    return server, f"{options.listen.rpartition(':')[0]}:{port}"
+    return f"{options.listen.rpartition(':')[0]}:{port}"
 
 
 def _credentials(options: argparse.Namespace) -> Any:
@@ -102,19 +105,39 @@ async def _checked(job: Job, address: str) -> dict[str, object]:
 
 async def _main(options: argparse.Namespace, job: Job | None, reply: Callable[..., None]) -> None:
     try:
-        server, address = await _started(options, job.handler.load() if job else lambda _: None)
+        await _serve(options, job, reply)
+    except _servicer.WrongServer as error:
+        reply({"error": str(error), "is_wrong_protocol": True})
     except (Exception, SystemExit) as error:
-        from ztransport_bench.host.errors import BenchError
-
         name = job.handler.title if job else "it"
         failure = f"{name} failed: {user_code.described(error).rstrip()}"
+        if job and not options.check:  # Once the server listens, nobody reads its replies.
+            from ztransport_bench.run.server import Failures, failure_file
+
+            Failures(failure_file(options.job)).save(user_code.of_servicer(error))
         reply({"error": str(error) if isinstance(error, BenchError) else failure})
+
+
+async def _serve(options: argparse.Namespace, job: Job | None, reply: Callable[..., None]) -> None:
+    if job is None:
+        reply({"address": await _start(server := _server(options), options)})
+        await server.wait_for_termination()
         return
-    if job and options.check:
-        reply(await _checked(job, address))
-    else:
-        reply({"address": address})
-    await server.wait_for_termination()
+
+    async def ready() -> None:
+        start_s, address = time.monotonic() - begun, await _start(server, options)
+        if options.check:
+            reply({**await _checked(job, address), "start_s": start_s})
+        else:
+            reply({"address": address})
+
+    def report_hang(text: str) -> None:
+        reply({"error": f"{job.handler.title} failed: {text}"})
+
+    begun = time.monotonic()
+    with _start_up.Watchdog(job.start_s_max, report_hang) as watchdog:
+        register = job.handler.load()
+    await _servicer.host(register, server := _server(options), watchdog, ready)
 
 
 def main() -> None:

@@ -9,21 +9,19 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from ztransport_bench.host.errors import BenchError, HandlerError
+from ztransport_bench.host.errors import BenchError, HandlerError, _WrongProtocol
 from ztransport_bench.host.processes import Role, needing_room, scratch_folder
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.settings import TIMESTAMP_BYTES
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import Workload
-from ztransport_bench.run import refusals, server
+from ztransport_bench.run import _start_up, refusals, server
 from ztransport_bench.run.bodies import Supply
 from ztransport_bench.run.driver import CLUSTER
 from ztransport_bench.run.stack import VARIANT_VARIABLE, grpc_command
 
 __all__ = ["checked_bodies", "checked_handler", "raise_failure", "shipped", "write_job"]
-
-CHECK_S_MAX = 45.0
 
 
 def shipped(handler: Handler, folder: Path) -> Handler:
@@ -47,6 +45,7 @@ def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
         skip=0 if is_random else TIMESTAMP_BYTES,
         method=work.method,
         is_cluster=work.is_cluster,
+        start_s_max=_start_up.limit_s(work.handler),
     )
     (file := folder / "job").write_bytes(pickle.dumps(job))
     return file
@@ -67,8 +66,8 @@ def checked_bodies(work: Workload) -> tuple[Workload, list[bytes]]:
         own = work.bodies if function is None else Bodies(function=shipped(function, folder))
         with closing(Supply(own, folder)) as supply:
             samples, code = supply.samples()
+            size = supply.mean_bytes() if function else work.payload_bytes
     if function is not None:
-        size = sum(map(len, samples)) // len(samples)
         work = replace(
             work, payload_bytes=size, bodies=Bodies(function=replace(function, code=code))
         )
@@ -89,9 +88,11 @@ def checked_handler(work: Workload, samples: list[bytes]) -> Workload:
         log, variables = folder / "check.log", {VARIANT_VARIABLE: "check"}
         try:
             with closing(Role(work.handler.title, command, log, variables=variables)) as program:
-                found = program.answer(CHECK_S_MAX)
+                found = program.answer(_start_up.wait_s(work.handler))
         finally:
             raise_failure(work.handler, job)
+    if found.get("is_wrong_protocol"):
+        raise _WrongProtocol(f"{work.handler.title}: {found['error']}")
     if "error" in found:
         raise BenchError(refusals.without(dict(work.metadata).values(), found["error"]))
     return replace(work, handler=replace(work.handler, **found))

@@ -9,7 +9,7 @@ from dataclasses import asdict, replace
 from itertools import chain, groupby, pairwise
 from pathlib import Path
 
-from ztransport_bench.analysis import statistics, validity
+from ztransport_bench.analysis import _background, statistics, validity
 from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.analysis.intervals import BLOCKS_MIN
 from ztransport_bench.analysis.record import SCHEMA_VERSION, Record, RunDirectory, timestamp
@@ -40,6 +40,8 @@ After this many seconds it is shown as soon as the current pass over the variant
 gets longer, because its passes are short and each further block narrows the interval severalfold.
 """
 FIRST_ROUNDS_S = 3.0
+ISOLATED_WARM_UP_S = 2.0
+"""The load that a server gets before sustained load, if it was started for that alone."""
 CALIBRATION_S, SEARCH_BLOCK_S, SEARCH_FACTOR = 25.0, 22.5, 1.5
 """A run with a staircase aims at `CALIBRATION_S`, plus `SEARCH_BLOCK_S` per block and workload,
 so a cluster ends within four minutes even after three sustained loads. A slow server gets this
@@ -87,6 +89,7 @@ def run(
         cipher_suite=profile.cipher_suite,
         rtt_s=profile.rtt_s,
         with_reference=not profile.targets,
+        tell=tell,
     )
     with manifest.alone(directory), session:
         session.check_targets()
@@ -137,13 +140,18 @@ class _Run:
         """Take and store one long window. It is never repeated: that would hide what it saw."""
         last = max((one["block"], one["order"]) for one in self._record.windows)
         place = Place(last[0], last[1] + 1, cell)
-        spec = self._schedule.unbroken(place, self._peak(cell))
-        self._progress(
-            f"watching {cell.variant} at {spec.rate:.0f}/s: {spec.seconds:.3g} s of sustained load"
-        )
+        spec = self._schedule.unbroken(place, peak := self._peak(cell))
+        if _background.of(self._record.windows, self._record.manifest):
+            # The tasks of the other variants would take its core, and its own would still work off
+            # what the closed loops have left.
+            self._session.isolate(spec.variant)
+            warm_up_s = min(spec.seconds, ISOLATED_WARM_UP_S)
+            self._session.measure(replace(self._schedule.asked(place, peak), seconds=warm_up_s))
         # Otherwise the idle connections of earlier windows would time out during this one.
         self._session.start_generators()
-        self._record.append({**self._measured(place, spec), "unbroken": True})
+        planned_s = self._profile.unbroken_s(cell.rate or math.inf)
+        found = self._measured(place, spec)
+        self._record.append({**found, "unbroken": True, "seconds_planned": planned_s})
 
     def _measure_blocks(self, schedule: Schedule, *, is_opening: bool) -> None:
         self._schedule, profile = schedule, self._profile
@@ -152,6 +160,8 @@ class _Run:
         left = [one for one in schedule.places() if (one.block, one.round, one.cell) not in done]
         blocks = [list(places) for _, places in groupby(left, lambda place: place.block)]
         self._start_s = profile.start_s * len(profile.variants)
+        if profile.custom and profile.custom.handler:  # Slow start-ups overlap at best.
+            self._start_s += profile.custom.handler.start_s
         planned_s = [sum(map(self._expected_s, places)) for places in blocks]
         # The later workloads are not calibrated during the opening, so their time is a guess.
         later_s = profile.seconds_expected - profile.opening().seconds_expected if is_opening else 0
@@ -371,13 +381,14 @@ def window(place: Place, spec: Asked, started_at: str, outcome: Outcome) -> Reco
         "workload": cell.workload,
         "load": cell.load,
         "rate_asked": spec.rate,
-        "seconds_asked": spec.seconds,
+        "seconds_asked": spec.seconds * (measured.share if measured else 1),
         "in_flight": spec.work.in_flight if spec.rate is None else None,
         "generation": outcome.generation,
         "started_at": started_at,
         "valid": not reasons,
         "reasons": reasons,
         **(_numbers(measured) if measured else unmeasured()),
+        **({"per_second": _per_second(measured)} if measured and spec.is_sustained else {}),
         # An external target's CPU time is unknown, and the load generator's alone would be mistaken
         # for the total.
         **({"cpu_us": unmeasured()["cpu_us"]} if spec.variant.target else {}),
@@ -396,6 +407,12 @@ def faults(spec: Asked, measured: Measured) -> list[str]:
     return validity.faults(spec.rate, measured.said, spent, p99_ns, expected)
 
 
+def _per_second(measured: Measured) -> list[Record]:
+    memory = dict(enumerate(measured.memory_bytes))
+    seconds = enumerate(measured.said.get("per_second", ()))
+    return [{**second, "memory_bytes": memory.get(number) or None} for number, second in seconds]
+
+
 def _numbers(measured: Measured) -> Record:
     result, spent = measured.said, measured.spent
     return {
@@ -409,6 +426,7 @@ def _numbers(measured: Measured) -> Record:
         **({"statuses": result["statuses"]} if result.get("statuses") else {}),
         "in_flight_capped": result["in_flight_capped"],
         "cpu_us": spent.cpu_us_per(result["completed"]),
+        **({"between": measured.between} if measured.between else {}),
         "steal_share": round(spent.steal_share, 4),
         "foreign_share": spent.foreign_share,
         "generator_busy_share": round(spent.generator_busy_share, 4),

@@ -137,7 +137,7 @@ class Schedule:
         Its seed does not follow its rate, so that it keeps the topic and connections of its block.
         """
         assert place.cell.rate is not None  # the search has only open loops
-        seconds = min(seconds, calibration._sends_max(self._profile.custom) / place.cell.rate)
+        seconds = min(seconds, calibration.SENDS_MAX / place.cell.rate)
         seed = blocks.schedule_seed(replace(place, cell=replace(place.cell, rate=None)), self._seed)
         warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
         return replace(self.asked(place, peak), seconds=seconds, warm_up_s=warm_up_s, seed=seed)
@@ -156,6 +156,7 @@ class Schedule:
             warm_up_s=self._profile.warm_up_s,
             seed=blocks.schedule_seed(place, self._seed + 1),
             keeps_connections=False,
+            is_sustained=True,
         )
 
     def _windows(self, name: str, rate: float | None) -> tuple[float, int]:

@@ -1,4 +1,4 @@
-"""The server process that runs the user's handler, under Trio or asyncio.
+"""The server process that runs the user's handler or servicer, under Trio or asyncio.
 
 It prints its address as a line of JSON and serves until it is killed. With `--check` it calls the
 handler a few times instead, and prints which event loop can run it and how long a call blocks. The
@@ -30,12 +30,14 @@ from ztransport.broker import Broker, open_broker
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.settings import TIMESTAMP_BYTES
-from ztransport_bench.run import user_code
+from ztransport_bench.run import _servicer, _start_up, user_code
 from ztransport_bench.run.order_broker import LIMITS
 
 __all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
 
 SUBJECT = "work"
+PROBE = "bench.probe"
+"""The echo that verifies a path. A servicer may have a subject "echo" of its own."""
 CHECK_CALLS, TIMEOUT_S = 3, 5.0
 BLOCKED_S_MIN = 2e-4
 """If the user's handler blocks for less than this, the time counts as 0: the few trial calls cannot
@@ -54,7 +56,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A handler with sample messages. Published payloads begin with `skip` timestamp bytes."""
+    """A handler with sample messages. Published payloads begin with `skip` timestamp bytes.
+
+    With a `method`, the handler is a servicer, which registers a handler for that.
+    """
 
     handler: Handler
     samples: tuple[bytes, ...]
@@ -63,6 +68,7 @@ class Job:
     skip: int
     method: str | None = None
     is_cluster: bool = False
+    start_s_max: float = _start_up.START_S_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,30 +148,119 @@ def _run(loop: str | None, main: Callable[[], Awaitable[T]]) -> T:
     return asyncio.run(coroutine()) if loop == "asyncio" else trio.run(coroutine)
 
 
-async def _serve(job: Job, handle: Function, options: argparse.Namespace, reply: Function) -> None:
-    tls = serving.tls_of(options)
-    is_broker = job.publishes or (job.is_cluster and job.handler.loop == "trio")
-    opening: Function = open_broker if is_broker else zt.open_node
-    names = {"cluster": options.cluster, "node_id": "server"}
-    async with opening(options.listen, **names, tls=tls, limits=zt.Limits(**LIMITS)) as made:
-        node = made.node if is_broker else made
-        node.handle("echo", lambda message: message.payload)
-        if job.publishes:
-            node.handle_stream("publish", partial(_publish, made, handle, job.skip))
-        else:
-            node.handle(SUBJECT, handle)
-        reply({"address": node.address})
-        await (trio.Event() if job.handler.loop == "trio" else asyncio.Event()).wait()
+class _Process:
+    """Loads the user's code, and then serves it or tries it."""
+
+    def __init__(self, job: Job, failures: Failures, reply: Function) -> None:
+        self._job, self._failures, self._reply = job, failures, reply
+        self._subject = job.method or SUBJECT
+        self.is_hosting = False
+        """Whether a servicer has got the node, so that an error is the user's."""
+        self._watchdog = _start_up.Watchdog(job.start_s_max, self._report_hang)
+        begun = time.monotonic()
+        with self._watchdog:
+            self._function = job.handler.load()
+        self._import_s = time.monotonic() - begun
+
+    def _report_hang(self, text: str) -> None:
+        self._failures.save(text)
+        self._reply({"error": text})
+
+    async def _host(self, node: zt.Node, ready: Function) -> None:
+        """Install the user's code, and serve.
+
+        `ready` gets the handler that is left to register: None if a servicer has done that.
+        """
+        if self._job.method is None:
+            await ready(self._failures.watched(self._function))
+            await (asyncio.Event() if asyncio._get_running_loop() else trio.Event()).wait()
+        routes, self.is_hosting = _servicer.Routes(node), True
+
+        async def started() -> None:
+            handle = routes.handler_of(self._subject)
+            await ready(handle and self._failures.watched(handle))
+
+        server = routes if self._job.publishes else node
+        await _servicer.host(self._function, server, self._watchdog, started)
+
+    async def serve(self, options: argparse.Namespace) -> None:
+        """Serve one variant."""
+        job, tls = self._job, serving.tls_of(options)
+        is_broker = job.publishes or (job.is_cluster and job.handler.loop == "trio")
+        opening: Function = open_broker if is_broker else zt.open_node
+        names = {"cluster": options.cluster, "node_id": "server"}
+
+        async def ready(handle: Function | None) -> None:
+            node.handle(PROBE, lambda message: message.payload)
+            if handle and job.publishes:
+                node.handle_stream("publish", partial(_publish, made, handle, job))
+            elif handle:
+                node.handle(self._subject, handle)
+            self._reply({"address": node.address})
+
+        async with opening(options.listen, **names, tls=tls, limits=zt.Limits(**LIMITS)) as made:
+            node = made.node if is_broker else made
+            await self._host(node, ready)
+
+    def check(self) -> None:
+        """Find an event loop that can run the code: its awaitables may work in only one."""
+        causes, has_raised, samples = {}, False, itertools.cycle(self._job.samples)
+        for loop in self._loops():
+            try:
+                _run(loop, partial(self._try, loop, samples))
+            except _servicer.WrongServer as error:
+                self._reply({"error": str(error), "is_wrong_protocol": True})
+                return
+            except _NoReply as error:
+                causes[loop] = str(error)
+            except (Exception, SystemExit) as error:
+                self._failures.save(user_code.of_servicer(error))
+            if traceback := self._failures.take():
+                causes[loop], has_raised = traceback, True
+        if has_raised:
+            self._failures.save(_by_loop(causes))
+        cause = next(iter(causes.values()))
+        self._reply({"error": f"{self._job.handler.title} does not answer: {cause}"})
+
+    def _loops(self) -> list[str]:
+        """List the event loops to try, the likelier first."""
+        job = self._job
+        if job.handler.loop:
+            return [job.handler.loop]
+        prefers_trio = job.is_cluster or not (job.method or _is_async(self._function))
+        if job.method:  # A start-up on the wrong loop may take long, or leave a lock behind.
+            names = getattr(inspect.unwrap(self._function), "__globals__", {})
+            if ("trio" in names) != ("asyncio" in names):
+                prefers_trio = "trio" in names
+        return ["trio", "asyncio"] if prefers_trio else ["asyncio", "trio"]
+
+    async def _try(self, loop: str, samples: Iterator[bytes]) -> None:
+        """Call the code a few times, report its timing, and serve until the process is ended."""
+        begun = time.monotonic()
+
+        async def ready(handle: Function | None) -> None:
+            start_s = self._import_s + time.monotonic() - begun
+            timed = await _timed(self._job, node, handle, samples)
+            self._failures.take()
+            self._reply({"loop": loop, "code": user_code.digest(), "start_s": start_s, **timed})
+
+        async with zt.open_node("127.0.0.1:0", cluster="check", node_id="server", tls=None) as node:
+            await self._host(node, ready)
 
 
-async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Stream) -> None:
+class _NoReply(Exception):
+    """A trial call failed."""
+
+
+async def _publish(broker: Broker, handle: Function, job: Job, stream: zt.Stream) -> None:
     """Queue published messages as the broker does, but pass each to the handler first."""
     queued, metadata, peer = 0, stream.metadata, stream.peer
+    skip, subject = job.skip, job.method or "publish"
     with broker.topics.using(stream.payload, metadata) as partition:
         async for batch in stream.batches(hold=True):
             for index, payload in enumerate(batch):
                 try:
-                    result = handle(Published(payload[skip:], metadata, peer))
+                    result = handle(Published(payload[skip:], metadata, peer, subject))
                     if inspect.isawaitable(result):
                         await result
                 except REJECTIONS as error:  # deliver only the timestamps, with their flags
@@ -179,48 +274,43 @@ async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Strea
                 raise zt.Overloaded("the queue is full")
 
 
-async def _timed(job: Job, handle: Function, samples: Iterator[bytes]) -> dict[str, float]:
+async def _discarding(handle: Function, message: zt.Message) -> None:
+    if inspect.isawaitable(result := handle(message)):
+        await result
+
+
+async def _timed(
+    job: Job, server: zt.Node, handle: Function | None, samples: Iterator[bytes]
+) -> dict[str, float]:
     """Time the user's handler: how long a call blocks other calls, and its part without CPU use."""
-
-    async def discarding(message: zt.Message) -> None:
-        if inspect.isawaitable(result := handle(message)):
-            await result
-
-    seconds = cpu_s = math.inf
-    async with (
-        zt.open_node("127.0.0.1:0", cluster="check", node_id="server", tls=None) as server,
-        zt.open_node(None, cluster="check", node_id="client", tls=None) as client,
-    ):
-        server.handle(SUBJECT, discarding if job.publishes else handle)
-        peer = await client.connect(server.address)
-        for sample in itertools.islice(samples, CHECK_CALLS):
-            begin, used = time.perf_counter(), time.thread_time()
-            with suppress(*REJECTIONS):
-                await peer.request(SUBJECT, sample, metadata=job.metadata, timeout=TIMEOUT_S)
-            seconds = min(seconds, time.perf_counter() - begin)
-            cpu_s = min(cpu_s, time.thread_time() - used)
+    if handle:
+        wrapped = partial(_discarding, handle) if job.publishes else handle
+        server.handle(job.method or SUBJECT, wrapped)
+    try:
+        seconds, cpu_s = await _fastest_call(job, server, samples)
+    except zt.Error as error:
+        is_unknown = job.method and isinstance(error, zt.NoHandler)
+        remedy = f"it registers no handler for {job.method}; check --method"
+        raise _NoReply(remedy if is_unknown else error) from None
+    if handle is None:  # Whether a servicer's handler blocks or awaits is unknown.
+        return {"busy_s": seconds}
     busy_s = cpu_s if _is_async(handle) and not job.publishes else seconds
     blocked_s = busy_s - cpu_s
     return {"busy_s": busy_s, "blocked_s": blocked_s if blocked_s >= BLOCKED_S_MIN else 0.0}
 
 
-def _check(job: Job, handle: Function, failures: Failures) -> dict[str, object]:
-    """Find an event loop that can run the handler: its awaitables may work in only one."""
-    loops = ["asyncio", "trio"] if _is_async(handle) and not job.is_cluster else ["trio", "asyncio"]
-    errors, tracebacks, samples = [], dict[str, str](), itertools.cycle(job.samples)
-    for loop in [job.handler.loop] if job.handler.loop else loops:
-        try:
-            timed = _run(loop, partial(_timed, job, handle, samples))
-        except zt.Error as error:
-            errors.append(error)
-            tracebacks[loop] = failures.take()
-        else:
-            failures.take()
-            return {"loop": loop, "code": user_code.digest(), **timed}
-    if any(tracebacks.values()):
-        causes = zip(tracebacks.items(), errors, strict=True)
-        failures.save(_by_loop({loop: text or str(error) for (loop, text), error in causes}))
-    return {"error": f"{job.handler.title} does not answer: {errors[0]}"}
+async def _fastest_call(job: Job, server: zt.Node, samples: Iterator[bytes]) -> tuple[float, float]:
+    """Return the least time and the least CPU time of a few calls."""
+    seconds = cpu_s = math.inf
+    async with zt.open_node(None, cluster="check", node_id="client", tls=None) as client:
+        peer, subject = await client.connect(server.address), job.method or SUBJECT
+        for sample in itertools.islice(samples, CHECK_CALLS):
+            begin, used = time.perf_counter(), time.thread_time()
+            with suppress(*REJECTIONS):
+                await peer.request(subject, sample, metadata=job.metadata, timeout=TIMEOUT_S)
+            seconds = min(seconds, time.perf_counter() - begin)
+            cpu_s = min(cpu_s, time.thread_time() - used)
+    return seconds, cpu_s
 
 
 def _by_loop(causes: dict[str, str]) -> str:
@@ -241,7 +331,7 @@ def main() -> None:
     job: Job = pickle.loads(options.job.read_bytes())
     failures = Failures(failure_file(options.job))
     try:
-        handle = failures.watched(job.handler.load())
+        process = _Process(job, failures, reply)
     except (Exception, SystemExit) as error:
         if not isinstance(error, BenchError):
             failures.keep(error)
@@ -249,9 +339,15 @@ def main() -> None:
         return
     logging.getLogger("ztransport").addHandler(failures)
     if options.check:
-        reply(_check(job, handle, failures))
-    else:
-        _run(job.handler.loop, partial(_serve, job, handle, options, reply))
+        process.check()
+        return
+    try:
+        _run(job.handler.loop, partial(process.serve, options))
+    except (Exception, SystemExit) as error:
+        if process.is_hosting:
+            failures.save(user_code.of_servicer(error))
+            reply({"error": str(error)})
+        raise
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.variants import EDGE, PLAIN, REFERENCE, Hop, Variant
 from ztransport_bench.plan.workloads import Entry, Workload
-from ztransport_bench.run import edge, refusals
+from ztransport_bench.run import _start_up, edge, refusals
 from ztransport_bench.run.agent import Agent
 from ztransport_bench.run.driver import Asked, Measured, Refused, merged
 from ztransport_bench.run.hosts import HostLost, Hosts
@@ -61,7 +61,9 @@ class Session:
         cipher_suite: str | None = None,
         rtt_s: float = 0.0,
         with_reference: bool = False,
+        tell: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._tell = tell
         self._references = [REFERENCE] if with_reference else []
         self._recent = defaultdict[str, deque[cpu.Spent]](partial(deque, maxlen=cpu.POOLED_TICKS))
         self.variants, self._entries = list(variants), sorted(entries)
@@ -77,6 +79,8 @@ class Session:
         self.round_trip_us: float | None = None
         self.target_latency_s = 0.0
         """The median latency of a single call to the slowest target."""
+        self._idle_since: dict[str, cpu.Reading] = {}
+        """The clocks of the user's server at the end of its latest window, by `Variant.key`."""
         self._running = set[str]()
         """Each `Variant.group` and open-loop reference that was started since the last restart."""
 
@@ -154,6 +158,13 @@ class Session:
         self._reset(generation)
         self._start_group(self.variants[0].group)
 
+    def isolate(self, variant: Variant) -> None:
+        """Stop all processes, and start only those of one variant."""
+        self._reset(self.generation)
+        self._running.add(variant.group)
+        self._begin_slow_start([variant])
+        self._start(variant)
+
     def _start_group(self, group: str) -> None:
         self._running.add(group)
         own = [one for one in self.variants if one.group == group and one.target is None]
@@ -164,6 +175,7 @@ class Session:
         self, variants: list[Variant], start: Callable[[Variant], None]
     ) -> dict[Variant, BenchError]:
         """Start variants, and return the errors of those that failed."""
+        self._begin_slow_start(variants)
         if not self.hosts.is_local or (self._work and self._work.handler):
             return _started(variants, start)
         # Python's imports take much of a repetition's time, so half of the servers start up in
@@ -175,6 +187,25 @@ class Session:
         with ThreadPoolExecutor(1) as thread:
             aside = thread.submit(_started, own[::2], start)
             return _started(own[1::2], start) | aside.result()
+
+    def _begin_slow_start(self, variants: list[Variant]) -> None:
+        """Announce a slow start-up of the user's code, and let a servicer's overlap."""
+        work = self._work
+        if not (work and work.handler) or work.handler.start_s < _start_up.SLOW_S:
+            return
+        name, seconds = work.handler.name, work.handler.start_s
+        self._tell(f"waiting for the start-up of {name}, which took {seconds:.0f} s in the trial")
+        role = "broker" if work.via == "broker" else BACKEND
+        for variant in variants if work.method else ():
+            self.hosts.broker.launch_broker(variant, role, public=self._is_public(variant, role))
+
+    def _is_public(self, variant: Variant, role: str) -> bool:
+        """Whether another host dials the server in this role."""
+        hosts = self.hosts
+        if role == BACKEND:
+            return not variant.has_sidecars and hosts.gateway is not hosts.broker
+        clients = (hosts.proxy,) if variant.has_front else hosts.generators
+        return clients != (hosts.broker if role == "broker" else hosts.gateway,)
 
     def _reset(self, generation: int) -> None:
         self.generation, self._running = generation, set()
@@ -200,6 +231,7 @@ class Session:
                 return routes
             return {entry: agent.start_tap(variant, role, one) for entry, one in routes.items()}
 
+        self._idle_since.pop(variant.key, None)
         hosts, rtt_s = self.hosts, 0.0 if variant == REFERENCE else self._rtt_s
         entries: Routes = {
             entry: self._start_entry(variant, entry, tapped=tapped)
@@ -226,11 +258,11 @@ class Session:
 
     def _start_entry(self, variant: Variant, entry: str, *, tapped: bool) -> Endpoint:
         broker, gateway = self.hosts.broker, self.hosts.gateway
-        clients = (self.hosts.proxy,) if variant.has_front else self.hosts.generators
+        public = self._is_public(variant, entry)
         if entry == "broker":
-            return broker.start_server(variant, entry, None, public=clients != (broker,))
+            return broker.start_server(variant, entry, None, public=public)
         behind = self._start_backend(variant, tapped=tapped)
-        return gateway.start_server(variant, entry, behind, public=clients != (gateway,))
+        return gateway.start_server(variant, entry, behind, public=public)
 
     def _start_backend(self, variant: Variant, *, tapped: bool) -> Endpoint:
         """Start a gateway's broker and any sidecars; return the address that the gateway dials."""
@@ -244,7 +276,9 @@ class Session:
 
         broker, gateway = self.hosts.broker, self.hosts.gateway
         caller = broker if variant.has_sidecars else gateway
-        behind = broker.start_server(variant, BACKEND, None, public=caller is not broker)
+        behind = broker.start_server(
+            variant, BACKEND, None, public=self._is_public(variant, BACKEND)
+        )
         behind = dialled_by(caller, "broker", behind)
         if variant.has_sidecars:
             behind = sidecar(broker, BROKER_SIDECAR, behind, public=gateway is not broker)
@@ -323,6 +357,7 @@ class Session:
         except HostLost:
             raise
         except BenchError as error:
+            self.hosts.broker.raise_handler_failure()
             self.start_generators()
             raise BenchError(f"{variant.name} does not work: {error}") from None
         if (times := histograms.decoded(result, "service")) is None:
@@ -382,7 +417,7 @@ class Session:
         return measured
 
     def _measured_once(self, spec: Asked) -> Measured:
-        generators = self.hosts.generators
+        has_function = spec.work.bodies and spec.work.bodies.function
         # Strip the message bodies from the request: each host already has them, and they can be
         # large.
         if spec.work.bodies is not None:
@@ -390,20 +425,49 @@ class Session:
         if (target := spec.variant.target) is not None:
             metadata = target.sent(spec.work.metadata)
             spec = replace(spec, work=replace(spec.work, metadata=metadata))
+        share = self._make_bodies(spec) if has_function else 1.0
+        spec = replace(spec, seconds=share * spec.seconds, warm_up_s=share * spec.warm_up_s)
+        if spec.is_sustained:
+            load = f"{spec.seconds:.3g} s of sustained load"
+            self._tell(f"watching {spec.variant.name} at {spec.rate:.0f}/s: {load}")
+        between = self._since_last_window(spec)
+        return replace(self._timed(spec), share=share, between=between)
+
+    def _make_bodies(self, spec: Asked) -> float:
+        """Return the share of the window for which every generator has bodies."""
+        parts = zip(self.hosts.generators, spec.shared(len(self.hosts.generators)), strict=True)
+        return min(agent.make_bodies(part) for agent, part in parts)
+
+    def _since_last_window(self, spec: Asked) -> dict[str, float] | None:
+        """Measure what the user's server has done without load; None before its first window."""
+        begin = self._idle_since.pop(spec.variant.key, None)
+        if not begin or not (end := self.hosts.broker.read(spec.variant, spec.work.via)):
+            return None
+        spent = cpu.spent(begin, end)
+        return {"seconds": round(spent.seconds, 6), "cpu_s": round(spent.cpu_s["broker"] or 0, 6)}
+
+    def _timed(self, spec: Asked) -> Measured:
+        generators, broker = self.hosts.generators, self.hosts.broker
         for agent, part in zip(generators, spec.shared(len(generators)), strict=True):
             agent.prepare(part)
         for agent in generators:
             agent.wait_ready()
+        if spec.is_sustained:
+            broker.watch_memory(spec.variant, spec.work.via)
         before = self._read(spec)
         for agent in generators:
             agent.go()
         for agent in generators:
             agent.wait_end()
-        for host, reading in self._read(spec).items():
+        for host, reading in (after := self._read(spec)).items():
             self._recent[host].append(cpu.spent(before[host], reading))
         result = merged([agent.result() for agent in generators])
-        parts = [cpu.pooled(self._recent[host]) for host in before]
-        return Measured(result, cpu.combined(parts, result["seconds"]), self.negotiated)
+        memory = broker.watched_memory() if spec.is_sustained else []
+        # After a timeout, the server may still work on requests, which is no background work.
+        if spec.work.handler and not result["errors"]:
+            self._idle_since[spec.variant.key] = after[broker.name]
+        spent = cpu.combined([cpu.pooled(self._recent[host]) for host in before], result["seconds"])
+        return Measured(result, spent, self.negotiated, memory_bytes=memory)
 
     def _read(self, spec: Asked) -> dict[str, cpu.Reading]:
         readings = {one.name: one.read(spec.variant, spec.work.via) for one in self.hosts.all}

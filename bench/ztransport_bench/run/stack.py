@@ -18,6 +18,7 @@ from ztransport_bench.host.placement import (
     Placement,
 )
 from ztransport_bench.host.processes import (
+    ANSWER_S_MAX,
     LOOPBACK,
     Program,
     Role,
@@ -32,7 +33,7 @@ from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.variants import MTLS, PLAIN, REFERENCE, TLS, Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.proxies import Kind, Leg, Ports, Proxy, Tool
-from ztransport_bench.run import edge, order_broker, server
+from ztransport_bench.run import _start_up, edge, order_broker, server
 from ztransport_bench.run.driver import CLUSTER, GRPC_ECHO
 from ztransport_bench.run.tap.hop import Capture
 
@@ -93,6 +94,9 @@ class Stack:
     """The traffic of each tapped hop, by the role that it leads to."""
     _stateless: list[Role] = field(default_factory=list)
     """The servers without the user's code, which need no graceful shutdown."""
+    _launched: dict[str, Role] = field(default_factory=dict)
+    """The servers that are starting up, by role."""
+    _servicer: Role | None = None
     _cleanup: ExitStack = field(default_factory=ExitStack)
 
     @property
@@ -121,6 +125,12 @@ class Stack:
 
     def start_server(self, site: Site, role: str, host: str, broker: Endpoint | None) -> Endpoint:
         """Start a broker, or a gateway in front of one. Raises BenchError, OSError."""
+        if role not in self._launched:
+            self.launch(site, role, host, broker)
+        return self._listening(site, role, host)
+
+    def launch(self, site: Site, role: str, host: str, broker: Endpoint | None) -> None:
+        """Do the part of `start_server` that does not wait."""
         if self.variant._is_reference:
             site = replace(site, job=None, work=None)
         behind = self.variant.behind_gateway
@@ -131,7 +141,9 @@ class Stack:
             command = [sys.executable, "-m", *self._module(site, broker)]
             command += ["--cluster", CLUSTER, "--end-with-stdin"]
         command += _security(listened, site.files, dials=behind if broker else None)
-        return self._serve(site, role, "broker" if role == BACKEND else role, command, host)
+        self._spawn(site, role, "broker" if role == BACKEND else role, command, host)
+        if site.work and site.work.method and broker is None:
+            self._servicer = self._launched[role]
 
     def start_edge(
         self, site: Site, host: str, upstream: Endpoint, credentials: edge.Credentials
@@ -141,9 +153,10 @@ class Stack:
         metadata = dict(site.work.metadata if site.work else ())
         edge.write(folder, credentials, metadata.get("authorization"))
         command = edge.command(folder, address(*upstream)) + _security(TLS, site.files, dials=PLAIN)
-        return self._serve(site, "server_proxy", "edge", command, host)
+        self._spawn(site, "server_proxy", "edge", command, host)
+        return self._listening(site, "server_proxy", host)
 
-    def _serve(self, site: Site, role: str, title: str, command: list[str], host: str) -> Endpoint:
+    def _spawn(self, site: Site, role: str, title: str, command: list[str], host: str) -> None:
         command = [*command, "--listen", address(host, site.ports.take())]
         errors = site.folder / f"{self.variant.key.replace(':', '-')}-{role}.log"
         core = site.cores(self.variant)["broker" if role == BACKEND else role]
@@ -153,10 +166,15 @@ class Stack:
         self._cleanup.callback(program.close)
         if site.job is None:
             self._stateless.append(program)
-        status = program.answer()
+        self._launched[role] = program
+
+    def _listening(self, site: Site, role: str, host: str) -> Endpoint:
+        program, handler = self._launched.pop(role), site.work and site.work.handler
+        core = site.cores(self.variant)["broker" if role == BACKEND else role]
+        status = program.answer(_start_up.wait_s(handler) if handler else ANSWER_S_MAX)
         for fault in (status.get("error"), *(one.get("away") for one in status.get("brokers", ()))):
             if fault is not None:
-                raise BenchError(f"the {title} cannot serve: {fault}")
+                raise BenchError(f"the {program.title} cannot serve: {fault}")
         if self.boots_aside:
             environment.pin(program.pid, core)
         self.programs[role], self.pids[role] = program, program.pids
@@ -212,7 +230,9 @@ class Stack:
         return Endpoint(LOOPBACK, relay.port)
 
     def kill(self) -> None:
-        """Kill the servers that need no graceful shutdown, without waiting for them."""
+        """Kill the servers that need no graceful shutdown, and signal a servicer to end."""
+        if self._servicer:
+            self._servicer.terminate()
         while self._stateless:
             self._stateless.pop().abort()
 

@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-__all__ = ["answering", "described", "digest"]
+__all__ = ["answering", "described", "digest", "of_servicer"]
 
 OWN_FRAMES = (
     str(Path(__file__).parents[1]),
@@ -37,10 +37,21 @@ def answering() -> Callable[[object], None]:
 def described(error: BaseException) -> str:
     """An exception in one line, and then its traceback without our own frames."""
     shown = traceback.TracebackException.from_exception(error)
+    ours = [at for at, one in enumerate(shown.stack) if one.filename.startswith(OWN_FRAMES[0])]
+    del shown.stack[: max(ours, default=0)]  # The event loop's frames come before our last.
     shown.stack[:] = [one for one in shown.stack if not one.filename.startswith(OWN_FRAMES)]
     cause = f"{type(error).__name__}: {error}".splitlines()[0]
     trace = "".join(shown.format()) if shown.stack or isinstance(error, SyntaxError) else ""
     return f"{cause}\n{trace}"
+
+
+def of_servicer(error: BaseException) -> str:
+    """Describe the error of a servicer's start-up or of its task, with the usual remedy."""
+    remedy = (
+        "If it fails only here: each variant and block starts it again, so put BENCH_VARIANT in "
+        "the names of its files, and expect those of an earlier start."
+    )
+    return f"{described(error).rstrip()}\n{remedy}"
 
 
 def digest() -> str:

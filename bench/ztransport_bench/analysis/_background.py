@@ -1,0 +1,44 @@
+"""Detects work that the user's tasks or threads do between a variant's windows.
+
+The CPU times and throughputs of short windows leave that work out. They are not corrected, because
+a timer runs during all the other variants' windows, and would be counted several times over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ztransport_bench.analysis import _tails
+from ztransport_bench.analysis.record import Record
+
+SHARE_MIN = 0.05
+"""A smaller share of the server's CPU time is not reported. An ordinary handler has about 1 %,
+because the engine polls briefly after a window's last message.
+"""
+IDLE_CORES, CONNECTION_CORES = 0.002, 3e-5
+"""Upper bounds on what a node uses without load, and for each connection's keepalives and close.
+For a handler that mostly waits, that alone could exceed `SHARE_MIN`.
+"""
+GAP_CPU_S = 0.0005
+"""The same for the polling after each window."""
+CPU_S_MIN = 0.02
+"""In a very short run, one garbage collection could take this much."""
+
+
+def of(windows: Sequence[Record], manifest: Record) -> float:
+    """Return the share of the server's CPU time that fell between windows; 0 if it is ordinary."""
+    short = [one for one in windows if "between" in one and not _tails.is_unbroken(one)]
+    between_s = sum(one["between"]["cpu_s"] for one in short)
+    if between_s <= _ordinary_s(short, manifest):
+        return 0.0
+    within_s = sum((one["cpu_us"]["broker"] or 0) * one["count"] for one in short) / 1e6
+    share: float = between_s / (between_s + within_s)
+    return share if share >= SHARE_MIN else 0.0
+
+
+def _ordinary_s(windows: Sequence[Record], manifest: Record) -> float:
+    custom = manifest["scenario"].get("custom") or {}
+    connections = max(custom.get("connections", 1), custom.get("publishers", 1))
+    idle_s = sum(one["between"]["seconds"] for one in windows)
+    cores = IDLE_CORES + CONNECTION_CORES * connections
+    return float(CPU_S_MIN + GAP_CPU_S * len(windows) + cores * idle_s)
