@@ -29,12 +29,6 @@ LATE_KEY: Final = "subscriber_late"
 PARTITIONS_QUERY: Final = {"partition": b"all", PARTITIONS_KEY: b""}
 """The metadata of a ``subscribe`` stream that only asks for the number of partitions."""
 
-GATEWAY_STOPPING: Final = "the gateway is stopping: use another"
-"""The text of the `ShuttingDown` with which a gateway ends its streams, on both sides."""
-
-QUEUE_FULL: Final = "the queue is full: publish again later"
-"""The start of the text of the `Overloaded` with which a broker refuses a message."""
-
 BAD_REQUEST: Final = 1
 """The rejection code for an invalid topic, partition, position or layout."""
 

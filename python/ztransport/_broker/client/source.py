@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 
 import ztransport as zt
 from ztransport._backends import base as _loop
-from ztransport._broker import wire
+from ztransport._broker import refusals, wire
 from ztransport._broker.reports import REPEAT_SECONDS, Throttle
 
 Server: TypeAlias = zt.Peer | zt.Group
@@ -50,7 +50,7 @@ def now() -> float:
 def may_be_from_broker(error: zt.Error) -> bool:
     """Whether a healthy gateway fails a call like this while its broker is down or full."""
     if isinstance(error, zt.Overloaded):
-        return wire.QUEUE_FULL in error.text
+        return refusals.QUEUE_FULL in error.text
     return isinstance(error, zt.ConnectionLost | zt.ShuttingDown | zt.DeadlineExceeded)
 
 
@@ -201,7 +201,7 @@ class Source:
         except zt.LimitExceeded as error:
             # After a failover, the streams fit again once the other gateway has returned.
             # A broker's limit arrives through the gateway as text, without `_limit`.
-            if self.is_established and "streams_max" in str(error):
+            if self.is_established and refusals.TOO_MANY_STREAMS in str(error):
                 raise zt.Overloaded(str(error)) from error
             raise
 

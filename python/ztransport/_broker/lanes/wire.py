@@ -26,13 +26,7 @@ PLAIN: Final = "publish"
 """The subject for which a lane stands, and which errors and traces show."""
 
 PREFIX: Final = "zt/publish/"
-"""Begins the subject of each lane. An error that names one means that the lane is not open."""
-
-UNREACHABLE: Final = " is unreachable"
-"""Ends a gateway's error about a broker, in every release."""
-
-CLOSED: Final = ", so the lane is closed"
-"""Follows `UNREACHABLE` if that broker is the lane's own, and not behind a further gateway."""
+"""Begins the subject of each lane. The engine keeps large requests in order on these and `PLAIN`."""
 
 
 def subject(partitions: int, brokers: int, number: int) -> str:
