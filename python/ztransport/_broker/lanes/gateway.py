@@ -1,0 +1,100 @@
+"""A gateway's side of the lanes."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+import ztransport as zt
+from ztransport._broker import refusals
+from ztransport._broker.lanes import wire
+
+if TYPE_CHECKING:
+    from ztransport.gateway import Brokers
+
+_POLL_SECONDS: Final = 0.01
+
+
+class GatewayLanes:
+    """Forwards the messages of lanes as ``publish``, unless the program handles or routes those."""
+
+    def __init__(
+        self,
+        node: zt.Node,
+        brokers: Brokers,
+        partition_of: Callable[[Mapping[str, bytes], int], int],
+        is_standard: Callable[[Brokers], bool],
+    ) -> None:
+        self._partition_of, self._is_standard = partition_of, is_standard
+        self._node, self._brokers = node, brokers
+        self._layout = brokers.partitions, brokers.count
+        self._default_handler = node._handler("", False)
+        self._loads: dict[zt.Peer, int] = {}
+        self._stopping: dict[zt.Peer, str | None] = {}
+        """The connection on which each broker has last announced its stop."""
+        brokers._node._handle(wire.STOPPING, self._note_stop, True)
+        node._handle(wire.OPEN, self._open_lane, False)
+        node._handle(wire.PROBE, lambda _: b"", False)  # `NoHandler` would count as a fault.
+        self.divide(1)
+
+    def divide(self, count: int) -> None:
+        """Offer enough lanes to keep the ``count`` brokers of an inner gateway apart too."""
+        partitions, lanes = self._layout
+        self._layout = partitions, max(lanes, min(math.lcm(lanes, count), partitions))
+        for number in range(self._layout[1]):
+            self._node._handle(wire.subject(*self._layout, number), self._forward, False)
+
+    def report_count(self, _: zt.Message) -> bytes:
+        """Reply to an outer gateway's layout with the number of lanes."""
+        return wire.NUMBER.pack(self._layout[1])
+
+    def _open_lane(self, message: zt.Message) -> bytes:
+        is_default = self._node._handler(wire.PLAIN, False) is self._default_handler
+        is_valid = len(message.payload) == wire.NUMBER.size
+        if not (is_default and is_valid and self._is_standard(self._brokers)):
+            return b""
+        subject = wire.subject(*self._layout, *wire.NUMBER.unpack(message.payload))
+        message.peer._open_lanes = {**getattr(message.peer, "_open_lanes", {}), subject: {}}
+        return wire.LAYOUT.pack(*self._layout)
+
+    def _forward(self, message: zt.Message) -> None:
+        lanes, subject = getattr(message.peer, "_open_lanes", {}), message.subject
+        used, brokers = lanes.get(subject), self._brokers
+        if used is not None and self._node._handler(wire.PLAIN, False) is self._default_handler:
+            try:
+                # This inlines `Brokers.of` for speed. A broker with capacity is reachable.
+                partition = self._partition_of(message.metadata, brokers.partitions)
+                broker, is_stopping = brokers.peers.get(partition % brokers.count), False
+                if broker is None or not broker._has_capacity:
+                    is_stopping = self._has_sent_goaway(broker := brokers.at(partition))
+                connection = broker._local_address
+                if is_stopping or (self._stopping.get(broker) == connection and used):
+                    # It could wait for the next broker, and overtake those that this one refuses.
+                    raise zt.ShuttingDown(f"the broker at {broker.address} is stopping").passed_on()
+                if used.setdefault(broker, connection) == connection:
+                    return message.forward(broker, wire.PLAIN)
+            except (ConnectionError, zt.ShuttingDown, zt.Overloaded) as error:
+                del lanes[subject]
+                if isinstance(error, zt.ConnectFailed) and error.text.endswith(
+                    refusals.UNREACHABLE
+                ):
+                    raise zt.ConnectFailed(error.text + refusals.LANE_CLOSED).passed_on() from None
+                raise
+        lanes.pop(subject, None)
+        raise zt.NoHandler(f"{subject} is not open: request {wire.OPEN}").passed_on()
+
+    def _has_sent_goaway(self, broker: zt.Peer) -> bool:
+        """Whether a broker without capacity has no queue, which is the only other cause."""
+        load = broker._running_requests
+        # Statistics are costly, and a queue is still there if only the last message has joined it.
+        if has_queue := self._loads.get(broker) == load or broker.statistics().pending_calls:
+            self._loads[broker] = load + 1
+        return not has_queue
+
+    async def _note_stop(self, message: zt.Message) -> None:
+        self._stopping[message.peer] = message.peer._local_address
+        while message.peer.statistics().pending_calls:  # noqa: ASYNC110 - no event reports it
+            await trio.sleep(_POLL_SECONDS)
