@@ -37,7 +37,7 @@ class GatewayLanes:
         """The connection on which each broker has last announced its stop."""
         brokers._node._handle(wire.STOPPING, self._note_stop, True)
         node._handle(wire.OPEN, self._open_lane, False)
-        node._handle(wire.PROBE, lambda _: b"", False)  # `NoHandler` would count as a fault.
+        node._handle(wire.PROBE, self._probe, True)
         self.divide(1)
 
     def divide(self, count: int) -> None:
@@ -59,6 +59,20 @@ class GatewayLanes:
         subject = wire.subject(*self._layout, *wire.NUMBER.unpack(message.payload))
         message.peer._open_lanes = {**getattr(message.peer, "_open_lanes", {}), subject: {}}
         return wire.LAYOUT.pack(*self._layout)
+
+    async def _probe(self, message: zt.Message) -> bytes:
+        """Return a probe's number once that partition's broker has responded."""
+        brokers, payload = self._brokers, message.payload
+        if len(payload) != wire.NUMBER.size or not self._is_standard(brokers):
+            return b""
+        try:
+            broker = brokers.at(wire.NUMBER.unpack(payload)[0] % brokers.partitions)
+            if not broker._has_capacity and self._has_sent_goaway(broker):
+                return wire.NO_BROKER  # A queued probe would hide the stop from `_forward`.
+            await (waiter := broker._request(wire.PROBE, payload, wire.PROBE_SECONDS, None))
+            return waiter.unwrap() or payload
+        except zt.Error as error:
+            return payload if isinstance(error, zt.NoHandler) else wire.NO_BROKER
 
     def _forward(self, message: zt.Message) -> None:
         lanes, subject = getattr(message.peer, "_open_lanes", {}), message.subject

@@ -10,6 +10,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
+from ztransport._broker.lanes.paths import Paths
+
 if TYPE_CHECKING:
     from ztransport._core.node import Node
     from ztransport._core.peer import Peer
@@ -79,9 +81,10 @@ class Lane:
         self.replica: Replica | None = None
         """In a group, the gateway that has the running calls."""
         self.active_at = 0.0
-        """When that gateway was chosen, or has last replied."""
+        """When that gateway was chosen, or has last replied to a call or, in good time, a probe."""
         self.round_trip = 0.0
         """The seconds that a group's gateway has last taken to open the lane, or for a call."""
+        self.paths = Paths()
         self._batch, self._last_woken = _BATCH_MAX, -1
 
     def wake(self) -> None:

@@ -14,7 +14,15 @@ STOPPING: Final = "zt/stopping"
 """A broker's request to a gateway, which replies once it has nothing queued for that broker."""
 
 PROBE: Final = PROBE_SUBJECT
-"""A group's request to a gateway whose lane is silent."""
+"""A group's request with a `NUMBER`, which a gateway returns once that broker has responded. An
+empty reply or `NoHandler` shows only that the gateway itself responds.
+"""
+
+NO_BROKER: Final = b"\0"
+"""The reply to a `PROBE` if the broker does not respond. An error would count as a fault."""
+
+PROBE_SECONDS: Final = 0.5
+"""How long a gateway waits for the broker's response to a `PROBE`."""
 
 NUMBER: Final = Struct("<I")
 """A partition's number, or the CRC-32 of a key."""
@@ -26,7 +34,7 @@ PLAIN: Final = "publish"
 """The subject for which a lane stands, and which errors and traces show."""
 
 PREFIX: Final = "zt/publish/"
-"""Begins the subject of each lane. The engine keeps large requests in order on these and `PLAIN`."""
+"""Begins the subject of each lane. The engine orders large requests on these and `PLAIN`."""
 
 
 def subject(partitions: int, brokers: int, number: int) -> str:

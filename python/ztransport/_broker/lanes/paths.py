@@ -1,0 +1,74 @@
+"""Compares a group's paths to one broker. These rules do no I/O, and take the time as an argument.
+
+Silence alone cannot tell a bad path from a paused broker or a slow handler. So a lane sends the
+same probe to its broker through all gateways at once, and avoids those that fall behind. A paused
+broker answers nowhere, and one with a slow handler everywhere, so neither moves the lane.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final
+
+from ztransport._broker.lanes.wire import PROBE_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from ztransport._group.replica import Replica
+
+JITTER_SECONDS: Final = 0.003
+"""A reply is late if it takes twice as long as expected, plus this allowance for scheduling."""
+
+PATIENCE_SECONDS: Final = 1.0
+"""How long a path may take to respond, which allows for a few retransmissions. It is also the
+interval of comparisons while no call waits for one.
+"""
+
+
+class Paths:
+    """What a lane's probes have shown."""
+
+    def __init__(self) -> None:
+        self.avoided: dict[Replica, float] = {}
+        """The gateways that have refused the lane or fallen behind, and since when."""
+        self.probed: dict[Replica, float] = {}
+        """The start of each outstanding probe."""
+        self.compared_at = -math.inf
+        self._best_began = self._best_ended = -math.inf
+        """The times of the probe that has won the latest comparison."""
+
+    def compare(self, replicas: Collection[Replica], now: float) -> list[Replica]:
+        """Begin a comparison of the connected gateways, and return those that need a probe."""
+        self.avoided = {one: at for one, at in self.avoided.items() if one in replicas}
+        self.probed = {one: at for one, at in self.probed.items() if now - at < PATIENCE_SECONDS}
+        due = [one for one in replicas if one not in self.probed]
+        self.probed.update(dict.fromkeys(due, now))
+        self.compared_at = now
+        return due
+
+    def ended(self, replica: Replica, began: float, now: float, *, is_answered: bool) -> None:
+        """Note the end of a probe."""
+        if self.probed.get(replica) == began:
+            del self.probed[replica]
+        if began > self._best_began and now - began >= PROBE_SECONDS:
+            # No path has answered in time, so their silence so far proves nothing.
+            self.avoided = dict.fromkeys(self.avoided, now)
+        elif not is_answered:
+            self.avoided.setdefault(replica, now)
+        if not is_answered:
+            return
+        if began > self._best_began:
+            self._best_began, self._best_ended = began, now
+            self.avoided = dict.fromkeys(self.probed, now) | self.avoided
+        if now - began <= 2 * (self._best_ended - self._best_began) + JITTER_SECONDS:
+            self.avoided.pop(replica, None)
+
+    def timed_out(self, replica: Replica) -> None:
+        """Give the others a chance if a good path has lost a call: probes miss some faults."""
+        if replica not in self.avoided:
+            self.avoided.clear()
+
+    def seconds_behind(self, replica: Replica, active_at: float) -> float:
+        """Return for how long the broker has answered elsewhere since a path was last active."""
+        return self._best_ended - max(self.avoided.get(replica, math.inf), active_at)
