@@ -30,12 +30,14 @@ _BATCH_MAX: Final = 1_024
 class Ticket:
     """One call's place in its lane, over all its attempts."""
 
-    __slots__ = ("_node", "deadline", "is_held", "lane", "notifier", "number", "serial")
+    __slots__ = ("_node", "deadline", "is_held", "lane", "notifier", "number", "serial", "subject")
 
     lane: Lane
     serial: int
     number: int
     """The `wire.NUMBER` that selects the lane."""
+    subject: str
+    """Set only by `Lanes.follow`."""
     deadline: float
     is_held: bool
     notifier: Notifier | None
@@ -57,6 +59,15 @@ class Ticket:
         self.is_held, held = False, self.lane.held
         del held[0 if held[0] is self else bisect_left(held, self.serial, key=_SERIAL)]
         self.lane.wake()
+
+    def stop(self) -> None:
+        """Note that the engine no longer has the call."""
+        lane = self.lane
+        lane.running.discard(self)
+        if not lane.running:
+            lane.replica = None
+            if lane.held:
+                lane.wake()
 
     def release_drain(self) -> None:
         """Let the node's drain end without this call."""
@@ -116,6 +127,17 @@ class Lanes:
         """The longest timeout of any call so far."""
         self.last_timeout: float | None = 0.0
         """The latest timeout that `timeout_max` includes."""
+
+    def follow(self, number: int, timeout: float | None) -> Ticket | None:
+        """Return a running ticket, if a call can simply follow the last one on its lane."""
+        lane = self.by_broker[number % self.partitions % self.brokers]
+        if lane.flowing is None or timeout != self.last_timeout:
+            return None
+        ticket = Ticket()
+        ticket.lane, ticket.number, ticket.subject = lane, number, lane.flowing
+        ticket.serial, ticket.is_held = next(serials), False
+        lane.running.add(ticket)
+        return ticket
 
     def arrange(self, partitions: int, brokers: int, source: Replica | None) -> None:
         """Move all calls to the lanes of a layout, if it is new. Those lanes are not open yet."""
