@@ -1,0 +1,57 @@
+"""A lane avoids a path only if its broker answers clearly sooner on another."""
+
+import pytest
+
+from ztransport._broker.lanes.paths import Paths
+
+
+def compare(paths, began, **seconds):
+    """Probe gateways that answer after these times. One with `None` gives up on its broker."""
+    for name in sorted(paths.compare(seconds, began), key=lambda name: seconds[name] or 0.5):
+        paths.ended(name, began, began + (seconds[name] or 0.5), is_answered=bool(seconds[name]))
+    return set(paths.avoided)
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "avoided"),
+    [
+        (0.0001, 0.003, set()),
+        (0.0001, 0.004, {"b"}),
+        (0.1, 0.2, set()),
+        (0.1, 0.21, {"b"}),
+        (0.1, None, {"b"}),
+        (None, None, set()),
+    ],
+)
+def test_a_worse_path_is_avoided_until_it_keeps_up(a, b, avoided):
+    assert compare(paths := Paths(), 0, a=a, b=b) == avoided
+    assert not compare(paths, 1, a=0.001, b=0.001)
+
+
+def test_a_path_falls_behind_only_while_it_is_silent_and_the_broker_answers():
+    paths = Paths()
+    for began in range(3):
+        compare(paths, began, a=0.25, b=None)
+    assert (paths.seconds_behind("b", 0), paths.seconds_behind("b", 2)) == (2, 0.25)
+    assert paths.seconds_behind("a", 0) < 0
+    compare(paths, 3, a=None, b=None)
+    compare(paths, 3.5, a=0.25, b=None)
+    assert paths.seconds_behind("b", 0) == 0.25
+
+
+def test_a_gateway_has_one_probe_at_a_time_unless_that_is_lost():
+    paths = Paths()
+    assert [paths.compare(["a"], now) for now in (0, 0.9, 1)] == [["a"], [], ["a"]]
+
+
+def test_a_timeout_on_the_preferred_path_gives_the_others_a_chance():
+    compare(paths := Paths(), 0, a=0.001, b=0.2)
+    paths.timed_out("b")
+    assert set(paths.avoided) == {"b"}
+    paths.timed_out("a")
+    assert not paths.avoided
+
+
+def test_a_gateway_that_has_left_the_group_is_forgotten():
+    compare(paths := Paths(), 0, a=0.001, b=None)
+    assert not compare(paths, 1, a=0.001)
