@@ -35,6 +35,9 @@ def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
     # A built-in type must not link to a field of the same name.
     page = (tmp_path / "reference/api/peers.html").read_text(encoding="utf-8")
     assert not re.findall(r'title="ztransport[\w.]*\.(?:bytes|float|int|list|str)"', page)
+    # An example without `::` becomes a block quote, with curly quotes and joined lines.
+    pages = tmp_path.glob("reference/api/*.html")
+    assert not [one.name for one in pages if "<blockquote" in one.read_text(encoding="utf-8")]
     assert f"ztransport {zt.__version__}</title>" in page
     assert 'id="threat-model"' in (tmp_path / "security.html").read_text(encoding="utf-8")
     assert 'href="upgrading.html' in (tmp_path / "changelog.html").read_text(encoding="utf-8")
