@@ -1,0 +1,54 @@
+"""Reads a Git repository without changing it: not its files, its index or its references."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+from ztransport_bench.host.errors import BenchError
+
+_READ_ONLY = (
+    "--no-optional-locks",
+    *("-c", "core.splitIndex=false", "-c", "core.sparseCheckout=false"),
+    *("-c", "core.fsmonitor=false", "-c", f"core.hooksPath={os.devnull}"),
+)
+_OF_A_HOOK = ("GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE")
+"""Git sets these for a hook. They would direct every command to that hook's repository."""
+_SUBMODULE = "160000 "
+
+
+def run(folder: Path, *arguments: str, **variables: str) -> str:
+    """Run a command in a folder, and return its output. Raises BenchError with Git's message."""
+    command = ["git", *_READ_ONLY, "-C", str(folder), *arguments]
+    inherited = {name: one for name, one in os.environ.items() if name not in _OF_A_HOOK}
+    try:
+        done = subprocess.run(command, capture_output=True, env=inherited | variables, check=False)
+    except OSError as error:
+        raise BenchError(f"git: {error.strerror}") from None
+    if done.returncode:
+        raise BenchError(done.stderr.decode(errors="replace").partition("\n")[0])
+    return os.fsdecode(done.stdout).removesuffix("\n")
+
+
+def output(folder: Path, *arguments: str) -> str | None:
+    """Return a command's output; None if it fails."""
+    try:
+        return run(folder, *arguments)
+    except BenchError:
+        return None
+
+
+def unpack(repository: Path, commit: str, folder: Path, index: Path) -> None:
+    """Write a commit's files into a folder, with the submodules that are checked out.
+
+    `index` is a scratch file. `git archive` needs none, but omits files marked `export-ignore`.
+    """
+    folder.mkdir(exist_ok=True)
+    index.unlink(missing_ok=True)
+    run(repository, "read-tree", "--no-recurse-submodules", commit, GIT_INDEX_FILE=str(index))
+    run(repository, "checkout-index", "--all", f"--prefix={folder}/", GIT_INDEX_FILE=str(index))
+    for entry in run(repository, "ls-tree", "-rz", commit).split("\0"):
+        facts, _, path = entry.partition("\t")
+        if facts.startswith(_SUBMODULE) and (repository / path / ".git").exists():
+            unpack(repository / path, facts.split()[2], folder / path, index)
