@@ -88,15 +88,20 @@ class Change:
         return self._loss(ratio) > threshold + self.allowance
 
     def is_confirmed(self, threshold: float, among: int) -> bool:
-        """Whether a loss also shows without the correction for drift, and is more than chance.
+        """Whether a loss also shows without the correction for drift, and is more than chance."""
+        needed = min(threshold, MEASURED_SHARE_MIN * self._loss(self.ratio.median))
+        is_measured = self._loss(self.b / self.a) > needed
+        return self._is_clear(among) and is_measured and self.b > self._stalled
+
+    def _is_clear(self, among: int) -> bool:
+        """Whether the change is more than chance.
 
         One in 20 intervals misses, so this one is widened for being one `among` many (Bonferroni).
+        A single start of the processes has no interval, only the range of its windows.
         """
         ratio, widening = self.ratio, intervals.widening(self.ratio, among)
         reach = math.log(ratio.high / ratio.low) / 2
-        is_clear = abs(math.log(ratio.median)) > widening * reach
-        needed = min(threshold, MEASURED_SHARE_MIN * self._loss(ratio.median))
-        return is_clear and self._loss(self.b / self.a) > needed and self.b > self._stalled
+        return ratio.generations > 1 and abs(math.log(ratio.median)) > widening * reach
 
     def _loss(self, ratio: float) -> float:
         return 1 - ratio if self.metric == st.THROUGHPUT else ratio - 1
