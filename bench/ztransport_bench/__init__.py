@@ -36,8 +36,9 @@ def measure(config: Path | str | None = None, /, **settings: Any) -> _lazy.Runs:
     """Run a benchmark, write its record and HTML report, and return the results. Raises BenchError.
 
     The settings are the options of `ztransport bench run`, on top of those of a TOML file.
-    `handler` and `servicer` may be functions, `payload` bytes or a function, and `metadata` a
-    mapping. `target` may map each name to a URL, or to a mapping of `url` and its options.
+    `handler`, `servicer` and `before` may be functions, `payload` bytes or a function, and
+    `metadata` a mapping. `target` may map each name to a URL, or to a mapping of `url` and its
+    options.
     """
     from ztransport_bench.host.progress import Progress
     from ztransport_bench.job import Job
@@ -84,9 +85,9 @@ def latest(*folders: Path | str) -> Path:
 
 def answer(runs: _lazy.Runs) -> _lazy.Answer:
     """Summarise a run as the terminal and HTML report do. Print it, or display it in Jupyter."""
-    from ztransport_bench.report.answer import of
+    from ztransport_bench.report._pair import answer_of
 
-    return of(runs.summary())
+    return answer_of(runs.run, runs.summary())
 
 
 def results(runs: _lazy.Runs) -> list[dict[str, Any]]:

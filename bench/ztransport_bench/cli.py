@@ -30,7 +30,7 @@ from ztransport_bench.host.progress import Progress
 from ztransport_bench.job import Job
 from ztransport_bench.plan import listing, targets
 from ztransport_bench.plan.settings import Settings, budget, read
-from ztransport_bench.report import answer, compare, details, export, provisional
+from ztransport_bench.report import _pair, compare, details, export, provisional
 from ztransport_bench.run import manifest
 from ztransport_bench.run.hosts import HostLost
 
@@ -181,7 +181,7 @@ def run_command(
         _option(
             "RATE",
             "Offered messages/s, such as 20k; repeatable. auto finds each capacity (default: "
-            "fractions of plaintext's peak throughput).",
+            "fractions of peak throughput).",
             LOAD,
         ),
     ] = None,
@@ -197,6 +197,10 @@ def run_command(
             "until throughput stops growing).",
             LOAD,
         ),
+    ] = None,
+    before: Annotated[
+        Text,
+        _option("CODE", "Earlier checkout, revision or MODULE:FUNCTION.", COMPARISON),
     ] = None,
     target: Annotated[
         Texts,
@@ -358,9 +362,10 @@ def _report(run: record.Run, csv: Path | None, *, verbose: bool, as_json: bool =
         export.write_csv(csv, summary)
     if as_json:
         decided = decision.as_json(decision.decide(summary))
-        typer.echo(json.dumps({**summary.as_json(), "decision": decided}, indent=1))
+        change = {"change": pair.figures()} if (pair := _pair.of(run, summary)) else {}
+        typer.echo(json.dumps({**summary.as_json(), "decision": decided, **change}, indent=1))
     else:
-        typer.echo(answer.of(summary))
+        typer.echo(_pair.answer_of(run, summary))
         if verbose:
             typer.echo(f"\n{details(summary)}\n")
         typer.echo(f"Page: {page.build(run, summary)}")

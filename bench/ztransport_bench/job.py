@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,7 +18,7 @@ from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.report import export
-from ztransport_bench.run import _start_up, manifest, runner
+from ztransport_bench.run import _before, _start_up, manifest, runner
 from ztransport_bench.run.hosts import Hosts
 
 __all__ = ["Job"]
@@ -44,8 +44,8 @@ class Job:
 
     def run(self, tell: runner.Told, provisional: runner.Shown = lambda _: None) -> RunDirectory:
         """Measure, or resume an unfinished run of the same settings. Raises BenchError."""
-        with self._hosts() as hosts:
-            self.profile = self._checked(hosts, tell)
+        with self._hosts() as hosts, ExitStack() as cleanup:
+            self.profile = self._checked(hosts, tell, cleanup)
             new = manifest.planned(self.profile, hosts, self._seed, self._command)
             self.directory = self.directory or manifest.directory_for(new, self._results)
             return runner.run(
@@ -60,7 +60,7 @@ class Job:
                 checks=self._checks,
             )
 
-    def _checked(self, hosts: Hosts, tell: runner.Told) -> Profile:
+    def _checked(self, hosts: Hosts, tell: runner.Told, cleanup: ExitStack) -> Profile:
         """Try the user's code. That corrects a protocol that was guessed from a method's name."""
         work = self.profile.custom
         if not (work and work.handler):
@@ -69,13 +69,13 @@ class Job:
         line = f"waiting for the start-up of {work.handler.name}, for {limit}"
         try:
             with _start_up.if_slow(lambda: tell(line)):
-                return hosts.checked(self.profile)
+                return hosts.checked(cleanup.enter_context(_before.unpacked(self.profile)))
         except _WrongProtocol:
             if self.settings.pattern:
                 raise
         self.settings = replace(self.settings, pattern="request" if work.protocol == GRPC else GRPC)
         self.profile = replace(self.profile, custom=profile_of(self.settings).custom)
-        return self._checked(hosts, tell)
+        return self._checked(hosts, tell, cleanup)
 
     def _checks(self, record: RunDirectory) -> Iterator[tuple[str, str, float]]:
         """Yield what needs sustained load. The caller records each before it takes the next."""

@@ -292,10 +292,12 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if is_asked and not config.stash[MEASUREMENTS] and not terminalreporter.stats.get("error"):
         terminalreporter.write_line(UNUSED)
     for found in _measured(config):
-        from ztransport_bench.report import answer
+        from ztransport_bench.report import _pair
 
-        terminalreporter.section("what encryption costs")
-        terminalreporter.write_line(str(answer.of(found.summary)))
+        terminalreporter.section(
+            "what your change costs" if "pair" in found.run.manifest else "what encryption costs"
+        )
+        terminalreporter.write_line(str(_pair.answer_of(found.run, found.summary)))
         terminalreporter.write_line(found.fault or f"Page: {found.page}")
 
 
@@ -406,6 +408,8 @@ def _without_files(own: dict[str, Any]) -> dict[str, Any]:
     chosen = settings.Settings(**{name: own[name] for name in given & known})
     if given & {"servicer", "server"} and settings._implies_grpc(chosen):
         kept.setdefault("pattern", "grpc")
+    if "before" in given:
+        kept.setdefault("variant", "tls")
     return kept
 
 
@@ -484,7 +488,7 @@ def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
     """Return a workload's results for one variant, and each closed loop's seconds per message."""
     from ztransport_bench.analysis.decision import decide
     from ztransport_bench.analysis.sweep import sweep_of
-    from ztransport_bench.report import _fixture_figures
+    from ztransport_bench.report import _fixture_figures, _pair
 
     sweep = sweep_of(measured.summary, cell.workload)
     costs, figures = dict[str, "Costs"](), dict[str, Any](cell._asdict())
@@ -494,5 +498,8 @@ def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
             figures |= _fixture_figures.figures_of(scene, own)
     windows = sweep.closed.windows(measured.run, cell.variant) if sweep.closed else []
     figures |= _fixture_figures.of_capacity(decide(measured.summary, sweep=sweep), cell.variant)
+    if pair := _pair.of(measured.run, measured.summary):
+        change = pair.of_variant(cell.variant).figures()
+        figures |= {f"change_{name}": value for name, value in change.items()}
     found = Cost(cell, costs, figures, _has_budget=bool(sweep.budget_s))
     return found, [one["seconds"] / one["count"] for one in windows]

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from statistics import geometric_mean
 
-from ztransport_bench.analysis import _changes, _reasons, coverage, intervals
+from ztransport_bench.analysis import _changes, _pairs, _reasons, coverage, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis._changes import METRICS, Change, Side
 from ztransport_bench.analysis._reasons import Reason
@@ -20,6 +20,7 @@ from ztransport_bench.host.errors import BenchError
 MISSING = "is missing"
 BROKEN = "is broken"  # the blocks that count, and all blocks
 FEW_BLOCKS = "has too few blocks"  # their number
+UNPAIRED = "was not measured in full on both sides"
 LOSSES = ("failed", "unfinished")  # the messages of B, their share, and those of A
 NO_FIGURE = {metric: f"has no {metric}" for metric in METRICS}
 
@@ -57,14 +58,7 @@ def judge(
     for name in set(metrics) - set(METRICS):
         raise BenchError(f"--metric {name}: choose among {', '.join(METRICS)}")
     pairs, obstacle = list(_changes.pairs(runs, summaries)), _changes.without_reference(a, b)
-    changes = list[Change]()
-    for pair in pairs:
-        name = " / ".join(dict.fromkeys(title(side.scene) for side in pair))
-        changes += _changes.of(name, pair, has_reference=obstacle is None)
-    scenes = {(one.workload, one.rate): one for one in summaries[1].scenes + summaries[1]._checks}
-    for loads in _changes.sustained(runs, summaries):
-        name = f"{title(scenes[loads[1]['workload'], loads[1]['rate_asked']])}, sustained load"
-        changes += _changes.of_sustained(name, loads, *summaries)
+    changes = list(changes_of(runs, summaries, title))
     present = {one.metric for one in changes}
     without_closed = st.P50 if a.manifest["scenario"].get("targets") else st.CPU
     gated = set(metrics) or {st.THROUGHPUT if st.THROUGHPUT in present else without_closed}
@@ -73,6 +67,8 @@ def judge(
         *(one for pair in pairs for one in _faults(pair, gated, share)),
         *_faults_at_other_rates(*summaries, share),
     ]
+    if _pairs.are_paired(a, b):
+        faults += _faults_of_pair(*summaries)
     is_other_run = not changes and not {*_changes.variants(a)} & {*_changes.variants(b)}
     if (missing := sorted(gated - present)) and (is_other_run or not faults):
         raise BenchError(
@@ -91,6 +87,23 @@ def judge(
     return Verdict(share, changes, regressions, doubts, faults, obstacle, drift)
 
 
+def changes_of(
+    runs: tuple[Run, Run], summaries: tuple[Summary, Summary], title: Callable[[Scene], str]
+) -> Iterator[Change]:
+    """Compare every figure that two runs share."""
+    pairs = list(_changes.pairs(runs, summaries))
+    for pair in pairs:
+        name = " / ".join(dict.fromkeys(title(side.scene) for side in pair))
+        if _pairs.are_paired(*runs):
+            yield from _pairs.changes(name, pair, with_cpu=_pairs.lacks_idle_time(pairs))
+        else:
+            yield from _changes.of(name, pair, has_reference=not _changes.without_reference(*runs))
+    scenes = {(one.workload, one.rate): one for one in summaries[1].scenes + summaries[1]._checks}
+    for loads in _changes.sustained(runs, summaries):
+        name = f"{title(scenes[loads[1]['workload'], loads[1]['rate_asked']])}, sustained load"
+        yield from _changes.of_sustained(name, loads, *summaries)
+
+
 def _share(threshold: str | float) -> float:
     try:
         share = float(str(threshold).strip().removesuffix("%")) / 100
@@ -105,6 +118,15 @@ def _unmeasured(a: Summary, b: Summary) -> Iterator[Fault]:
     """Report the workloads of run A that run B planned too, but never measured."""
     lacking = set(b.manifest["scenario"]["workloads"]) - {one.workload for one in b.scenes}
     yield from ((one.workload, Reason(MISSING)) for one in a.scenes if one.workload in lacking)
+
+
+def _faults_of_pair(a: Summary, b: Summary) -> Iterator[Fault]:
+    """Report a run with `--before` that ended early, or whose earlier side gave no result.
+
+    Both sides then lack the same windows, so B would have no fault against A.
+    """
+    if not b.manifest["complete"] or coverage.fault(a):
+        yield from ((name, Reason(UNPAIRED)) for name in b.manifest["scenario"]["variants"])
 
 
 def _faults(sides: Sequence[Side], gated: set[str], threshold: float) -> Iterator[Fault]:

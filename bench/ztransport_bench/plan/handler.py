@@ -7,7 +7,7 @@ import importlib
 import pickle
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import reduce
 from importlib.machinery import PathFinder
@@ -15,10 +15,13 @@ from pathlib import Path
 from typing import Any
 
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.plan._checkout import Checkout
 
 __all__ = ["LOOPS", "Handler", "named", "of_function"]
 
 LOOPS = ("trio", "asyncio", "uvloop")
+TIMESTAMP_BYTES = 16
+"""The length of the timestamps that begin a published message."""
 RELATIVE_IMPORT = re.compile(rb"^\s*from\s+\.", re.MULTILINE)
 
 
@@ -45,6 +48,11 @@ class Handler:
     blocked_s: float = 0.0
     option: str = "--handler"
     start_s: float = 0.0
+    _modules: Mapping[str, tuple[str, str]] = field(default_factory=dict, repr=False, compare=False)
+    """In a run with `--before`, the file and hash of each module that the trial imported."""
+    _before: str = ""
+    """The name of the earlier code, if this function is part of it."""
+    _checkout: Checkout | None = None
 
     @property
     def module(self) -> str:
@@ -60,11 +68,15 @@ class Handler:
     @property
     def title(self) -> str:
         """The option and function name, for error messages."""
-        return f"{self.option} {self.name}"
+        if self._checkout:
+            return f"{self.option} {self.name} of --before {self._before}"
+        return f"{'--before' if self._before else self.option} {self.name}"
 
     def load(self) -> Callable[..., Any]:
         """Import the function. Raises BenchError if it is missing, and any error of its module."""
         sys.path[:0] = self.paths
+        if self._checkout:
+            self._checkout.enter()
         found = pickle.loads(self.pickled) if self.pickled else self._imported()
         if not callable(found) or (isinstance(found, type) and not hasattr(found, "__aenter__")):
             raise BenchError(f"{self.title} is not a function: name one")
@@ -141,6 +153,12 @@ def of_function(
     paths = tuple(str(Path(one).resolve()) for one in sys.path)
     source = _source(Path(file)) if file and Path(file).name == f"{where}.py" else None
     return Handler(name, paths, source, pickled, loop, option=option)
+
+
+def _root_of(module: str, file: Path) -> Path:
+    """Return the folder from which a module's file is imported."""
+    depth = module.count(".") + file.name.startswith("__init__.")
+    return file.parents[min(depth, len(file.parents) - 1)]
 
 
 def _source(file: Path) -> bytes | None:

@@ -19,8 +19,8 @@ import ztransport as zt
 from ztransport._formats import files as formats
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.tls_settings import CIPHERS
-from ztransport_bench.plan import handler as handlers
 from ztransport_bench.plan import (
+    _before,
     messages,
     options,
     payloads,
@@ -29,6 +29,7 @@ from ztransport_bench.plan import (
     variants,
     workloads,
 )
+from ztransport_bench.plan import handler as handlers
 from ztransport_bench.plan.payloads import SIZE_MAX, Bodies
 from ztransport_bench.plan.targets import GRPC, Target
 from ztransport_bench.plan.workloads import Profile, Workload
@@ -48,7 +49,7 @@ PATTERNS = {
 THROUGH_GATEWAY = {"gateway": "request", "cluster": "cluster", "cluster-publish": "publish"}
 """The `Workload.pattern` of each `--pattern` that has a gateway."""
 SERVERS = {"ztransport": "ztransport.grpc", "grpcio": "grpc.aio"}
-SIZE, TIMESTAMP_BYTES = 128, 16
+SIZE, TIMESTAMP_BYTES = 128, handlers.TIMESTAMP_BYTES
 CONNECTIONS_MAX, IN_FLIGHT_MAX = 9_000, 65_536
 RATE_MAX, RTT_S_MAX = 1e7, 1.0
 CLUSTER_CLIENTS = 64
@@ -61,7 +62,7 @@ OF_A_WORKLOAD = (
     *("size", "payload", "connections", "in_flight", "pattern", "handler", "loop", "metadata"),
     *("servicer", "method", "descriptor_set", "server", "target"),
 )
-NOT_FOR_TARGETS = ("handler", "servicer", "server", "loop", "variant", "without", "rtt")
+NOT_FOR_TARGETS = ("handler", "servicer", "server", "loop", "variant", "without", "rtt", "before")
 
 Number = str | float
 Names = str | Sequence[str]
@@ -81,6 +82,7 @@ class Settings:
     pattern: str | None = None
     handler: str | Callable[..., Any] | None = None
     servicer: str | Callable[..., Any] | None = None
+    before: _before.Given | None = None
     method: str | None = None
     descriptor_set: Path | str | None = None
     server: str | None = None
@@ -158,6 +160,7 @@ def read(path: Path) -> Settings:
         raise BenchError(f"{path}: {error}") from None
     given = {name: getattr(settings, name) for name in PATHS}
     files = {name: path.parent / Path(str(one)).expanduser() for name, one in given.items() if one}
+    settings = settings.changed({"before": _before.anchored(settings.before, path.parent)})
     return dataclasses.replace(settings.changed(files), base=path.parent)
 
 
@@ -188,6 +191,9 @@ def profile_of(settings: Settings) -> Profile:
     profile, endpoints = workloads.profile(str(settings.profile)), _targets(settings)
     if custom := _workload(settings, endpoints):
         profile = profile.focused()
+    if settings.before is not None:
+        custom = _with_before(settings, settings.before, custom)
+        profile = profile._as_pair(has_rate=bool(_listed(settings.rate)))
     if _is_ladder(settings):
         profile = profile.as_ladder()
     if endpoints and not settings.capacity and settings.in_flight is None:
@@ -222,6 +228,22 @@ def profile_of(settings: Settings) -> Profile:
         p99_s=budget(settings.p99),
         label=None if settings.label is None else str(settings.label),
     )
+
+
+def _with_before(settings: Settings, given: _before.Given, work: Workload | None) -> Workload:
+    """Add the earlier code. Raises BenchError if another setting conflicts with it."""
+    if work is None or (new := work.handler) is None:
+        raise BenchError(
+            "--before compares two versions of your code: give --handler or --servicer"
+        )
+    if _is_ladder(settings):
+        raise BenchError("--before needs one rate for both sides: give --rate a number, not auto")
+    if flags := settings.given("hosts", "scheduler"):
+        raise BenchError(f"--before runs both versions on this machine: leave out {flags[0]}")
+    before = _before.parsed(given, new, settings.base)
+    if before.base and callable(function := settings.handler or settings.servicer):
+        new = _before.by_name(new, function)
+    return dataclasses.replace(work, handler=new, _before=before)
 
 
 def _is_ladder(settings: Settings) -> bool:

@@ -84,6 +84,13 @@ class Variant:
     target: Target | None = None
     is_cluster: bool = False
     """Whether the server is a gateway whose hop to the broker is secured like its listener."""
+    _is_before: bool = False
+    """Whether its servers run the code of `--before`."""
+
+    @property
+    def _side(self) -> str:
+        """The name, with a suffix for the servers of `--before`."""
+        return f"{self.name}-before" if self._is_before else self.name
 
     @property
     def group(self) -> str:
@@ -93,7 +100,7 @@ class Variant:
     @property
     def key(self) -> str:
         """A name that also distinguishes the variants of the same name in different groups."""
-        return self.name if self.group == ZT or self.target else f"{self.name} ({self.group})"
+        return self._side if self.group == ZT or self.target else f"{self._side} ({self.group})"
 
     def hops(self, *, via_gateway: bool = False) -> list[Hop]:
         """List the connections that a request passes, from the client to the broker."""

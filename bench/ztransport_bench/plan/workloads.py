@@ -13,6 +13,7 @@ from typing import Any, Literal, TypeVar
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.tls_settings import CIPHER_SUITE
 from ztransport_bench.plan import variants
+from ztransport_bench.plan._before import Before
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.payloads import Bodies, Metadata
 from ztransport_bench.plan.targets import GRPC, ZT, Target
@@ -44,6 +45,8 @@ UNBROKEN_S = 20.0
 """The length of the final window, which shows the pauses that short windows hide."""
 LADDER_OPEN_S, LADDER_CLOSED_S, LADDER_RATES = 0.2, 0.09, 4
 """For `--rate auto`: `Profile.open_s` and `closed_s`, and the usual number of shared rates."""
+_PAIR_RATE, _PAIR_OPEN_S, _PAIR_CLOSED_S = 2_000.0, 1.0, 0.2
+"""For `--before`: the rate if the user gives none, and `Profile.open_s` and `closed_s`."""
 CLOSED_OVERHEAD, OPEN_OVERHEAD = 1.35, 1.15
 """Elapsed time per second measured, in closed and open loop, for estimating a run's duration. It
 includes warm-ups and the reference echo that tracks the machine's speed.
@@ -79,6 +82,12 @@ class Workload:
     """The gRPC method or ZT/1 subject to call instead of the echo."""
     server: str = "ztransport"
     """The gRPC server implementation: "ztransport" or "grpcio"."""
+    _before: Before | None = None
+
+    def _earlier(self) -> Workload:
+        """Return the same traffic for the code of `--before`."""
+        assert self._before is not None  # checked by the caller
+        return replace(self, handler=self._before.handler, _before=None)
 
     @property
     def protocol(self) -> str:
@@ -202,6 +211,27 @@ class Profile:
             closed_s=LADDER_CLOSED_S,
             closed_factors=(1.0, 1.0),
         )
+
+    def _as_pair(self, *, has_rate: bool) -> Profile:
+        """Return the plan for `--before`, which gives its time to one variant at one rate."""
+        return replace(
+            self,
+            variants=(variants.TLS,),
+            sweep=self.sweep[:1],
+            latency_rate=None if has_rate else _PAIR_RATE,
+            open_s=_PAIR_OPEN_S,
+            closed_s=_PAIR_CLOSED_S,
+            closed_factors=(1.0, 1.0),
+        )
+
+    @property
+    def _before(self) -> Before | None:
+        return self.custom._before if self.custom else None
+
+    @property
+    def _has_reference(self) -> bool:
+        """Whether the run tracks the machine's speed, for a comparison with a separate run."""
+        return not (self.targets or self._before)
 
     def row(self, name: str) -> Row:
         """Return a workload's schedule. Without a row of its own, it has the profile's values."""
@@ -335,7 +365,8 @@ class Profile:
     @property
     def checks_tail(self) -> bool:
         """Whether the run ends with sustained load: for the user's code, a budget or a capacity."""
-        return bool(self.p99_s or self.is_ladder or (self.custom and self.custom.handler))
+        has_code = self.custom and self.custom.handler and not self._before
+        return bool(self.p99_s or self.is_ladder or has_code)
 
     def unbroken_s(self, rate: float = math.inf) -> float:
         """The length of the final sustained load at this rate.
@@ -394,6 +425,7 @@ class Profile:
     def start_s(self) -> float:
         """The time spent on starting one variant's processes, averaged per repetition."""
         servers = 2 if self.custom and self.custom.is_cluster else 1
+        servers *= 2 if self._before else 1
         return 0.0 if self.targets else servers * START_S / self.blocks_per_generation
 
     @property

@@ -6,18 +6,19 @@ import html
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from ztransport_bench.analysis import _reasons, _regressions
+from ztransport_bench.analysis import _pairs, _reasons, _regressions
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis._changes import Change
 from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import Sweep, sweep_of
-from ztransport_bench.report import _added_costs, _capacities, _cores, conditions, words
+from ztransport_bench.report import _added_costs, _capacities, _cores, _pair, conditions, words
 from ztransport_bench.report.words import Grid
 
 __all__ = ["Change", "RunComparison", "of"]
 
+ONE_BLOCK = "One block cannot show a regression: give --blocks 6 or more."
 NO_ECHO = (
     "The runs share no usable reference at the offered rate, so compare cannot tell how much of a "
     "change there is drift: measure both again, with the same settings and several blocks."
@@ -40,6 +41,8 @@ class RunComparison:
     """The losses that the correction for drift, or chance, may explain. They fail nothing."""
     is_gated: bool = True
     """False for different processors without a threshold: nothing is then a regression."""
+    _conclusion: str = ""
+    """The verdict of a run with `--before`, if A and B are its sides."""
 
     @property
     def headings(self) -> list[str]:
@@ -79,11 +82,16 @@ class RunComparison:
         parts = [f"{found}, but B fails: {'; '.join(self.faults)}." if self.faults else f"{found}."]
         if _processors_differ(*self.summaries):
             parts.append("The machines differ: A and B ran on different processors.")
+        if self._conclusion:
+            parts.insert(0, self._conclusion)
         if self.doubts:
+            cause = "chance" if self._conclusion else "the correction for drift or chance"
             parts.append(
-                f"{len(self.doubts)} of the figures may be worse, but the correction for drift or "
-                "chance can explain that: measure again."
+                f"{len(self.doubts)} of the figures may be worse, but {cause} can explain that: "
+                "measure again."
             )
+        if any(one.ratio.blocks < 2 and type(one) is Change for one in self.doubts):
+            parts.append(ONE_BLOCK)
         if any(change._uncorrected for change in (*self.doubts, *self.regressions)):
             parts.append(NO_ECHO)
         if any(one.allowance for one in self.changes):
@@ -131,6 +139,10 @@ def of(
     if threshold is None and not _processors_differ(*summaries):
         threshold = 10
     found = _regressions.judge((a, b), summaries, threshold, metrics, words.title)
+    method, conclusion = found.obstacle or _drift(found.drift), ""
+    if _pairs.are_paired(a, b):
+        method = " ".join([_pair.METHOD, *_pair.notes(b.manifest)])
+        conclusion = _pair.between((a, b), summaries).sentence()
     return RunComparison(
         summaries,
         (_name(a), _name(b)),
@@ -138,9 +150,10 @@ def of(
         found.regressions,
         found.threshold,
         list(dict.fromkeys(f"{words.way(name)} {_fault(own)}" for name, own in found.faults)),
-        found.obstacle or _drift(found.drift),
+        method,
         found.doubts,
         is_gated=threshold is not None,
+        _conclusion=conclusion,
     )
 
 
@@ -150,7 +163,8 @@ def _processors_differ(a: Summary, b: Summary) -> bool:
 
 def _name(run: Run) -> str:
     commit = str(run.manifest["environment"].get("commit") or "")[:7]
-    return ", ".join(filter(None, (run.manifest.get("label"), str(run.path), commit)))
+    code = run.manifest.get("pair", {}).get("name") or commit
+    return ", ".join(filter(None, (run.manifest.get("label"), str(run.path), code)))
 
 
 def _drift(speeds: dict[str, float]) -> str:

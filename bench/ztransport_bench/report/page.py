@@ -20,6 +20,7 @@ from ztransport_bench.report import (
     _capacities,
     _comparison_sentences,
     _cores,
+    _pair,
     _variant_tables,
     answer,
     charts,
@@ -66,7 +67,7 @@ def build(run: Run, summary: Summary) -> Path:
 
 def render(run: Run, summary: Summary) -> str:
     """Render a run's HTML report as a string."""
-    found = answer.of(summary)
+    found = _pair.answer_of(run, summary)
     tables, evidence = list(found.sections), found.decision._evidence
     if len(evidence.sweep.rates) > 1 and not found.decision.capacity:
         tables.append(answer.Section(_capacities.p99_by_rate(evidence)))

@@ -60,6 +60,7 @@ class Agent:
         self._payload_files: dict[bytes, Path] = {}
         self._work: Workload | None = None
         self._job: Path | None = None
+        self._earlier_job: Path | None = None
         self._sampler: Sampler | None = None
         self._supply: Supply | None = None
         self._credentials: edge.Credentials | None = None
@@ -103,6 +104,9 @@ class Agent:
             self._payload_files = {}
             if work is not None and work.handler is not None:
                 self._job = preflight.write_job(work, self._folder, [])
+            if work is not None and work._before is not None:
+                (folder := self._folder / "before").mkdir()
+                self._earlier_job = preflight.write_job(work._earlier(), folder, [])
         self.reset()
 
     def open_edge(self, credentials: edge.Credentials) -> None:
@@ -156,6 +160,13 @@ class Agent:
         """Raise HandlerError if the user's handler has raised in any server of this host."""
         if self._job and self._work and self._work.handler:
             preflight.raise_failure(self._work.handler, self._job)
+        if self._earlier_job and self._work and self._work._before:
+            preflight.raise_failure(self._work._before.handler, self._earlier_job)
+
+    def _site_of(self, variant: Variant) -> Site:
+        if not (variant._is_before and self._work):
+            return self._site
+        return replace(self._site, job=self._earlier_job, work=self._work._earlier())
 
     def _stack(self, variant: Variant) -> Stack:
         return self.stacks.setdefault(variant.key, Stack(variant))
@@ -174,7 +185,7 @@ class Agent:
         host = self._host if public else LOOPBACK
         try:
             with needing_room(self._folder):
-                return self._stack(variant).start_server(self._site, role, host, broker)
+                return self._stack(variant).start_server(self._site_of(variant), role, host, broker)
         except BenchError:
             self.raise_handler_failure()
             raise
@@ -182,7 +193,9 @@ class Agent:
     def launch_broker(self, variant: Variant, role: str, *, public: bool) -> None:
         """Begin a broker's start-up, for which `start_server` then waits."""
         with needing_room(self._folder):
-            self._stack(variant).launch(self._site, role, self._host if public else LOOPBACK, None)
+            self._stack(variant).launch(
+                self._site_of(variant), role, self._host if public else LOOPBACK, None
+            )
 
     def start_proxy(
         self, variant: Variant, role: str, upstreams: Mapping[str, Endpoint], *, public: bool
@@ -198,7 +211,9 @@ class Agent:
         assert self._credentials is not None  # `Session` has called `open_edge`
         host = self._host if public else LOOPBACK
         with needing_room(self._folder):
-            return self._stack(variant).start_edge(self._site, host, upstream, self._credentials)
+            return self._stack(variant).start_edge(
+                self._site_of(variant), host, upstream, self._credentials
+            )
 
     def start_delay(
         self, variant: Variant, upstreams: Mapping[str, Endpoint], rtt_s: float
@@ -265,7 +280,7 @@ class Agent:
         if spec.work.payload is not None:
             line["payload_file"] = str(self._payload_file(spec.work.payload))
         if spec.work.bodies is not None and self._supply is not None:
-            line |= self._supply.options()
+            line |= self._supply.options(spec)
         self.generator.prepare(line)
 
     def _payload_file(self, payload: bytes) -> Path:

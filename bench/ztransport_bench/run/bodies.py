@@ -43,6 +43,8 @@ class Supply:
     def __init__(self, bodies: Bodies, folder: Path, first: int = 0, step: int = 1) -> None:
         self._bodies, self._file = bodies, folder / "bodies"
         self._next, self._step = first, step
+        self._first = self._made = 0
+        """For the latest measurement: its place in the cycle of files, or its number of bodies."""
         self._rates: dict[str, float] = {}
         self._maker: Role | None = None
         if bodies.function is None:
@@ -66,9 +68,11 @@ class Supply:
         made = self._make(SURVEYED - self._next, seconds=SURVEY_S, file=os.devnull)
         return int(made["bytes"] // made["count"])
 
-    def options(self) -> dict[str, object]:
+    def options(self, spec: Asked) -> dict[str, object]:
         """Return the load generator's options that name the next measurement's bodies."""
-        cycle = {"bodies_repeat_from": self._next} if self._maker is None else {}
+        if not spec._repeats_bodies:
+            self._first = self._next
+        cycle = {"bodies_repeat_from": self._first} if self._maker is None else {}
         return {"bodies_file": str(self._file), **cycle}
 
     def make(self, spec: Asked) -> float:
@@ -82,11 +86,13 @@ class Supply:
             count += 4 * spec.work.in_flight
         else:
             count = spec.rate * seconds + POISSON_DEVIATIONS * math.sqrt(spec.rate * seconds)
-        made = self._make(COUNT_MIN + math.ceil(count), ANSWER_S_MAX * max(1.0, seconds))["count"]
-        if spec.rate is None or made >= count:
+        if not spec._repeats_bodies:
+            seconds_max = ANSWER_S_MAX * max(1.0, seconds)
+            self._made = self._make(COUNT_MIN + math.ceil(count), seconds_max)["count"]
+        if spec.rate is None or self._made >= count:
             return 1.0
         half = POISSON_DEVIATIONS / 2  # Solve the formula of `count` for the expected sends.
-        return (math.sqrt(made + half**2) - half) ** 2 / (spec.rate * seconds)
+        return (math.sqrt(self._made + half**2) - half) ** 2 / (spec.rate * seconds)
 
     def note(self, spec: Asked, result: Result) -> None:
         """Note how many bodies a measurement sent.
@@ -95,7 +101,7 @@ class Supply:
         bodies.
         """
         if self._maker is None:
-            self._next += result["sent"]
+            self._next = self._first + result["sent"]
         elif spec.rate is None:
             self._rates[spec.variant.name] = result["sent"] / result["seconds"]
 

@@ -14,10 +14,10 @@ from ztransport_bench.plan import variants
 from ztransport_bench.plan.settings import CUSTOM, SERVERS
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import SENDS_MIN, Profile, Workload
-from ztransport_bench.run import capacity
+from ztransport_bench.run import _turns, capacity
 from ztransport_bench.run.capacity import BACKLOG_S, Capacity
 from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked, Result
-from ztransport_bench.run.session import Session
+from ztransport_bench.run.session import Outcome, Session
 
 __all__ = [
     "Calibration",
@@ -219,7 +219,7 @@ class Calibrator:
         asked = replace(self._probe(name, self._work, seconds), rate=rate, in_flight_max=most)
         achieved = []
         for _ in range(PROBES):
-            measured = self._session.measure(asked).measured
+            measured = min(_turns.measured(self._session, asked), key=_throughput).measured
             if measured is None or not (result := measured.said)["completed"]:
                 return 0.0
             is_late = result["seconds"] - found.latency_s > (1 + metrics.LAG_SHARE_MAX) * seconds
@@ -255,9 +255,11 @@ class Calibrator:
     def _best_rate(self, name: str, work: Workload, seconds: float) -> float | None:
         """Probe the built-in server several times, so that one stall sizes no run's windows.
 
-        A stall of the user's code is part of the workload, and that gets a single probe.
+        A stall of the user's code is part of the workload, and that gets a single probe. But
+        `--before` depends on many short windows, which one slow probe would turn into a few.
         """
-        count = 1 if work.handler or self._profile.targets or self._profile.rtt_s else PROBES
+        is_alone = work.handler and not work._before
+        count = 1 if is_alone or self._profile.targets or self._profile.rtt_s else PROBES
         rates = (self._rate(name, work, seconds) for _ in range(count))
         return max(filter(None, rates), default=None)
 
@@ -277,13 +279,15 @@ class Calibrator:
 
     def _closed(self, name: str, work: Workload, seconds: float) -> Result | None:
         begun = time.monotonic()
-        outcome = self._session.measure(self._probe(name, work, seconds))
+        # With `--before`, both sides must carry the load, so the slower one decides.
+        outcomes = _turns.measured(self._session, self._probe(name, work, seconds))
+        outcome = min(outcomes, key=_throughput)
         if outcome.measured is None or outcome.measured.said["errors"].keys() - statuses.FAILURES:
             errors = outcome.measured and outcome.measured.said["errors"]
             self._failure = str(next(iter(outcome.mishaps), errors))
             return None
         result = outcome.measured.said
-        taken_s = time.monotonic() - begun - KEPT_WARM_UP_SHARE * seconds
+        taken_s = (time.monotonic() - begun) / len(outcomes) - KEPT_WARM_UP_SHARE * seconds
         self._overhead_s = min(self._overhead_s, max(0.0, taken_s - result["seconds"]))
         self._overruns_s.setdefault(work.in_flight, []).append(taken_s - seconds)
         return result
@@ -291,6 +295,14 @@ class Calibrator:
     def _cannot_carry(self) -> BenchError:
         name, what = self._names[0], self._work.title
         return BenchError(f"{name} cannot carry {what}: {self._failure}; choose less load")
+
+
+def _throughput(outcome: Outcome) -> float:
+    if outcome.measured is None:
+        return 0.0
+    return float(
+        outcome.measured.said["completed"] / (outcome.measured.said["seconds"] or math.inf)
+    )
 
 
 def _tail_s(result: Result | None, seconds: float, latency_s: float) -> float:
@@ -310,6 +322,8 @@ def start_of_search(work: Workload) -> int:
     It is lower for large messages or a slow handler.
     """
     busy_s = work.handler.busy_s if work.handler else 0.0
+    if work._before:
+        busy_s = max(busy_s, work._before.handler.busy_s)
     fit = min(START_BYTES / max(1, work.payload_bytes), START_S / max(busy_s, 1e-9))
     return work.with_in_flight(min(work.in_flight, 2 ** int(math.log2(max(1, fit))))).in_flight
 

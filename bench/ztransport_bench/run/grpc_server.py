@@ -100,7 +100,7 @@ async def _checked(job: Job, address: str) -> dict[str, object]:
             cpu_s = min(cpu_s, time.process_time() - used)
     if len(failures) == CHECK_CALLS:
         return {"error": f"{job.handler.title}: {refusals.of_call(str(job.method), *failures[0])}"}
-    return {"code": user_code.digest(), "busy_s": cpu_s}
+    return {**user_code._facts(with_modules=job._is_paired), "busy_s": cpu_s}
 
 
 async def _main(options: argparse.Namespace, job: Job | None, reply: Callable[..., None]) -> None:

@@ -24,6 +24,7 @@ from ztransport_bench.analysis.record import (
 )
 from ztransport_bench.host import tls_settings
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.plan._before import Before
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import Profile, Workload
 from ztransport_bench.run.hosts import Hosts
@@ -125,7 +126,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "sweep": list(profile.steps),
         "latency_rate": profile.latency_rate,
         "closed_factors": list(profile.closed_factors),
-        "reference": None if profile.targets else _described(REFERENCE_WORK),
+        "reference": _described(REFERENCE_WORK) if profile._has_reference else None,
         "targets": [one.described() for one in profile.targets] or None,
         "grpc": [one for one in profile.workloads if profile.work(one).protocol == GRPC] or None,
         "sparse": {
@@ -176,7 +177,14 @@ def _described(work: Workload) -> Record:
         and {"name": handler.name, "sha256": handler.digest, "loop": handler.loop},
         **({"method": work.method} if work.method else {}),
         **({"server": work.server} if work.protocol == GRPC else {}),
+        **({"before": _identity(work._before)} if work._before else {}),
     }
+
+
+def _identity(before: Before) -> Record:
+    """Identify the earlier code, so that a run cannot resume with another."""
+    software = {name: before.software[name] for name in SAME if name in before.software}
+    return {"name": before.name, "sha256": before.handler.digest, **software}
 
 
 def opened(directory: Path, new: Record) -> RunDirectory:

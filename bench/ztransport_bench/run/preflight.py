@@ -7,6 +7,7 @@ import pickle
 import sys
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from ztransport_bench.host.errors import BenchError, HandlerError, _WrongProtocol
@@ -16,7 +17,7 @@ from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.settings import TIMESTAMP_BYTES
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import Workload
-from ztransport_bench.run import _start_up, refusals, server
+from ztransport_bench.run import _before, _start_up, refusals, server
 from ztransport_bench.run.bodies import Supply
 from ztransport_bench.run.driver import CLUSTER
 from ztransport_bench.run.stack import VARIANT_VARIABLE, grpc_command
@@ -37,8 +38,11 @@ def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
     """Write the job file from which a server loads the workload's handler. Raises OSError."""
     assert work.handler is not None  # checked by the caller
     is_random = work.payload is None and work.bodies is None
+    handler, file = shipped(work.handler, folder), folder / "job"
+    if checkout := handler._checkout:
+        checkout = replace(checkout, failure_file=str(server.failure_file(file)))
     job = server.Job(
-        shipped(work.handler, folder),
+        replace(handler, _checkout=checkout, _modules={}),
         tuple(samples),
         {key: value.encode() for key, value in work.metadata},
         publishes=work.pattern == "publish",
@@ -46,8 +50,9 @@ def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
         method=work.method,
         is_cluster=work.is_cluster,
         start_s_max=_start_up.limit_s(work.handler),
+        _is_paired=bool(work._before or handler._before),
     )
-    (file := folder / "job").write_bytes(pickle.dumps(job))
+    file.write_bytes(pickle.dumps(job))
     return file
 
 
@@ -80,19 +85,27 @@ def checked_handler(work: Workload, samples: list[bytes]) -> Workload:
     Raises BenchError if the handler fails.
     """
     assert work.handler is not None  # checked by the caller
+    new = _tried(work, samples, work.handler)
+    before = work._before and _before.checked(work._before, new, partial(_tried, work, samples))
+    return replace(work, handler=new, _before=before)
+
+
+def _tried(work: Workload, samples: list[bytes], handler: Handler) -> Handler:
     with scratch_folder("check") as folder, needing_room(folder):
-        job = write_job(work, folder, samples)
+        job = write_job(replace(work, handler=handler), folder, samples)
         command = [sys.executable, "-m", server.__name__, str(job), "--check", "--cluster", CLUSTER]
         if work.protocol == GRPC:
             command = [*grpc_command(work.server, job), "--check", "--plaintext"]
-        log, variables = folder / "check.log", {VARIANT_VARIABLE: "check"}
+        command = _before.command(command, handler._checkout, folder)
+        name = "check-before" if handler._before else "check"
+        log, variables = folder / "check.log", {VARIANT_VARIABLE: name}
         try:
-            with closing(Role(work.handler.title, command, log, variables=variables)) as program:
-                found = program.answer(_start_up.wait_s(work.handler))
+            with closing(Role(handler.title, command, log, variables=variables)) as program:
+                found = program.answer(_start_up.wait_s(handler))
         finally:
-            raise_failure(work.handler, job)
+            raise_failure(handler, job)
     if found.get("is_wrong_protocol"):
-        raise _WrongProtocol(f"{work.handler.title}: {found['error']}")
+        raise _WrongProtocol(f"{handler.title}: {found['error']}")
     if "error" in found:
         raise BenchError(refusals.without(dict(work.metadata).values(), found["error"]))
-    return replace(work, handler=replace(work.handler, **found))
+    return replace(handler, **found)

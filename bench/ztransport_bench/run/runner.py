@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, replace
-from itertools import chain, groupby, pairwise
+from itertools import chain, groupby, pairwise, product
 from pathlib import Path
 
 from ztransport_bench.analysis import _background, statistics, validity
@@ -17,8 +17,9 @@ from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.run import _search, calibration, manifest
+from ztransport_bench.run import _search, _turns, calibration, manifest
 from ztransport_bench.run._pacing import Pacing
+from ztransport_bench.run._pair import Pair
 from ztransport_bench.run._search import Search
 from ztransport_bench.run.blocks import OPEN, Cell, Place
 from ztransport_bench.run.calibration import Calibration, Calibrator
@@ -40,6 +41,8 @@ After this many seconds it is shown as soon as the current pass over the variant
 gets longer, because its passes are short and each further block narrows the interval severalfold.
 """
 FIRST_ROUNDS_S = 3.0
+_IDLE_S = 10.0
+"""The longest period of a background task that a run with `--before` is sure to notice."""
 ISOLATED_WARM_UP_S = 2.0
 """The load that a server gets before sustained load, if it was started for that alone."""
 CALIBRATION_S, SEARCH_BLOCK_S, SEARCH_FACTOR = 25.0, 22.5, 1.5
@@ -88,7 +91,7 @@ def run(
         work=profile.custom,
         cipher_suite=profile.cipher_suite,
         rtt_s=profile.rtt_s,
-        with_reference=not profile.targets,
+        with_reference=profile._has_reference,
         tell=tell,
     )
     with manifest.alone(directory), session:
@@ -105,6 +108,8 @@ def run(
             record.update(measuring_seconds=round(before + time.monotonic() - begin, 1))
         afterwards = {"load_average_after": environment.load_average()} if hosts.is_local else {}
         record.finish(environment={**record.manifest["environment"], **afterwards})
+        if measuring.pair:
+            measuring.pair.update()
         return record
 
 
@@ -124,10 +129,13 @@ class _Run:
         self._verified = set[variants.Variant]()
         self._peaks: dict[tuple[str, str], float] = {}
         """The latest closed-loop throughput, by workload and variant."""
+        self._latest: dict[str, Asked] = {}
+        """The latest window of each variant."""
         self._seed = record.manifest["seed"]
         self._pacing = Pacing(profile.lead)
         self._searches: list[Search] = []
         self._generation = 1 + max((one["generation"] for one in record.windows), default=-1)
+        self.pair = Pair(record, profile.custom) if profile.custom and profile._before else None
 
     def measure(self) -> None:
         """Take the missing measurements until time runs out, but at least one full repetition."""
@@ -135,23 +143,49 @@ class _Run:
         if self._profile.opening_blocks:
             self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
         self._measure_blocks(self._prepare(), is_opening=False)
+        if self.pair:
+            self._await_background(self.pair)
+
+    def _await_background(self, pair: Pair) -> None:
+        """Leave both sides idle, so that a task with a long period shows what it has put off."""
+        if not (specs := self._latest.values()):  # The run was resumed after its last block.
+            return
+        self._progress(f"watching for background work: {self._idle_s:.2g} s without load")
+        time.sleep(self._idle_s)
+        for spec, is_before in product(specs, (False, True)):
+            spent = self._session._since_last_window(_turns.of_side(spec, is_before=is_before))
+            pair.note_idle(spec.variant.name, spent, is_before=is_before)
+        self._session.hosts.broker.raise_handler_failure()
+        pair.update()
+
+    @property
+    def _idle_s(self) -> float:
+        """The length of that wait. A short run stays short."""
+        return min(_IDLE_S, self._profile.open_s * self._profile.blocks) if self.pair else 0.0
 
     def measure_unbroken(self, cell: Cell) -> None:
         """Take and store one long window. It is never repeated: that would hide what it saw."""
         last = max((one["block"], one["order"]) for one in self._record.windows)
         place = Place(last[0], last[1] + 1, cell)
-        spec = self._schedule.unbroken(place, peak := self._peak(cell))
-        if _background.of(self._record.windows, self._record.manifest):
+        if self.pair:
+            self.pair.earlier.append(self._sustained(place, is_before=True))
+        self._record.append(self._sustained(place, is_before=False))
+
+    def _sustained(self, place: Place, *, is_before: bool) -> Record:
+        peak = self._peak(place.cell)
+        spec = _turns.of_side(self._schedule.unbroken(place, peak), is_before=is_before)
+        if self.pair or _background.of(self._record.windows, self._record.manifest):
             # The tasks of the other variants would take its core, and its own would still work off
             # what the closed loops have left.
             self._session.isolate(spec.variant)
             warm_up_s = min(spec.seconds, ISOLATED_WARM_UP_S)
-            self._session.measure(replace(self._schedule.asked(place, peak), seconds=warm_up_s))
+            short = self._schedule.asked(place, peak)
+            self._session.measure(replace(short, variant=spec.variant, seconds=warm_up_s))
         # Otherwise the idle connections of earlier windows would time out during this one.
         self._session.start_generators()
-        planned_s = self._profile.unbroken_s(cell.rate or math.inf)
+        planned_s = self._profile.unbroken_s(place.cell.rate or math.inf)
         found = self._measured(place, spec)
-        self._record.append({**found, "unbroken": True, "seconds_planned": planned_s})
+        return {**found, "unbroken": True, "seconds_planned": planned_s}
 
     def _measure_blocks(self, schedule: Schedule, *, is_opening: bool) -> None:
         self._schedule, profile = schedule, self._profile
@@ -236,8 +270,8 @@ class _Run:
             self._pacing.measured(place, time.monotonic() - begun)
             self._left_s -= self._expected_s(place)
         self._left_s = left_s
-        # A ladder judges a rate by all its requests, so a repeat would replace nothing.
-        for _ in range(0 if self._profile.is_ladder else REPEATS_MAX):
+        # A ladder and a pair are judged by all their windows, so a repeat would replace nothing.
+        for _ in range(0 if self._profile.is_ladder or self.pair else REPEATS_MAX):
             disturbed = [
                 place
                 for place in disturbed
@@ -275,6 +309,9 @@ class _Run:
         found = {name: Calibration(**one) for name, one in self._scenario["calibration"].items()}
         plans = self._scenario.get("staircases", {})
         self._searches = [Search(part, name, record.manifest, **own) for name, own in plans.items()]
+        if self.pair:
+            self.pair.update()
+            self._generation += 1  # The first block must not inherit the calibration's backlog.
         return Schedule(part, found, self._scenario["sweeps"], self._seed)
 
     @property
@@ -284,7 +321,7 @@ class _Run:
 
     def _show(self) -> None:
         self._has_shown = True
-        if self._provisional is not None:
+        if self._provisional is not None and not self.pair:
             self._provisional(self._record)
 
     def _measure_place(self, place: Place) -> bool:
@@ -301,6 +338,7 @@ class _Run:
             max(0.0, max(self._left_s, self._search_end - now) if self._searches else left_s)
         )
         left_s += round(self._profile.unbroken_s()) if self._profile.checks_tail else 0
+        left_s += round(self._idle_s)
         self._progress(
             f"block {place.block + 1}/{self._profile.blocks}, "
             f"{left_s // 60}:{left_s % 60:02d} left: {cell.variant}, {cell.workload}, "
@@ -357,8 +395,12 @@ class _Run:
     def _window(self, place: Place) -> Record:
         cell = place.cell
         own = cell.workload, cell.variant
-        spec = self._schedule.asked(place, self._peak(cell))
-        found = self._measured(place, spec)
+        spec = self._latest[cell.variant] = self._schedule.asked(place, self._peak(cell))
+        started_at, earlier_first = timestamp(), (place.block + place.round) % 2 == 1
+        outcomes = _turns.measured(self._session, spec, earlier_first=earlier_first)
+        found, *earlier = (window(place, spec, started_at, one) for one in outcomes)
+        if self.pair:
+            self.pair.earlier.append(*earlier)
         if cell.rate is None and found["count"] and spec.variant != variants.REFERENCE:
             self._peaks[own] = found["count"] / found["seconds"] / spec.work.deliveries
         return found

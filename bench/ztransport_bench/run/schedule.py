@@ -60,10 +60,11 @@ class Schedule:
 
         One closed-loop round comes first, because an open loop needs the peak throughput. One rate
         follows at once, so that the first answer has it. A rate that may overload a variant comes
-        last, so that its backlog spoils no other load.
+        last, so that its backlog spoils no other load. With `--before`, the rate comes first,
+        because it would be charged with the background work that a closed loop leaves.
         """
         profile, least = self._profile, self._calibrations[name].least_rate
-        names = {*self._variants[name], *([] if profile.targets else [variants.REFERENCE.name])}
+        names = {*self._variants[name], *[variants.REFERENCE.name] * profile._has_reference}
 
         def series(rate: float | None, first_round: int = 0) -> Series:
             rounds = math.ceil(profile.share_of(block) * self._windows(name, rate)[1])
@@ -71,11 +72,12 @@ class Schedule:
 
         rates = self._sweeps.get(name, ()) if block in profile.open_blocks_of(name) else ()
         early = [rate for rate in rates if rate in (profile.rates or rates) and rate < least][:1]
+        opening = 0 if profile._before else 1
         if profile.closed_s:
-            yield Series(name, None, 1, names, [block])
+            yield Series(name, None, opening, names, [block])
         yield from map(series, early)
         if profile.closed_s:
-            yield series(None, first_round=1)
+            yield series(None, first_round=opening)
         yield from (series(rate) for rate in rates if rate not in early)
 
     def is_only_window(self, cell: Cell) -> bool:
@@ -90,7 +92,8 @@ class Schedule:
         found = self._calibrations[cell.workload]
         is_queued = cell.rate is None and cell.variant != variants.REFERENCE.name
         wait_s = max(found.latency_s, found.tail_s, found.drain_s if is_queued else 0.0)
-        return self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + wait_s + found.overhead_s
+        one_s = self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + wait_s + found.overhead_s
+        return 2 * one_s if self._profile._before else one_s
 
     def asked(self, place: Place, peak: float) -> Asked:
         """Specify the measurement at `place`. `peak` is its variant's closed-loop throughput."""

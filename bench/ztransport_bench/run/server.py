@@ -28,8 +28,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport.broker import Broker, open_broker
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.plan.handler import Handler
-from ztransport_bench.plan.settings import TIMESTAMP_BYTES
+from ztransport_bench.plan.handler import TIMESTAMP_BYTES, Handler
 from ztransport_bench.run import _servicer, _start_up, user_code
 from ztransport_bench.run.order_broker import LIMITS
 
@@ -69,6 +68,8 @@ class Job:
     method: str | None = None
     is_cluster: bool = False
     start_s_max: float = _start_up.START_S_MAX
+    _is_paired: bool = False
+    """Whether the run has `--before`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,7 +243,8 @@ class _Process:
             start_s = self._import_s + time.monotonic() - begun
             timed = await _timed(self._job, node, handle, samples)
             self._failures.take()
-            self._reply({"loop": loop, "code": user_code.digest(), "start_s": start_s, **timed})
+            code = user_code._facts(with_modules=self._job._is_paired)
+            self._reply({"loop": loop, "start_s": start_s, **code, **timed})
 
         async with zt.open_node("127.0.0.1:0", cluster="check", node_id="server", tls=None) as node:
             await self._host(node, ready)

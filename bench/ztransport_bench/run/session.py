@@ -63,7 +63,7 @@ class Session:
         with_reference: bool = False,
         tell: Callable[[str], None] = lambda _: None,
     ) -> None:
-        self._tell = tell
+        self._tell, self._is_paired = tell, bool(work and work._before)
         self._references = [REFERENCE] if with_reference else []
         self._recent = defaultdict[str, deque[cpu.Spent]](partial(deque, maxlen=cpu.POOLED_TICKS))
         self.variants, self._entries = list(variants), sorted(entries)
@@ -127,6 +127,7 @@ class Session:
         """
         self._reset(generation)
         own = [one for one in self.variants if one.target is None and (only is None or one in only)]
+        own = self._with_earlier(own)
         failures = self._start_together(own, lambda one: self._start(one, tapped=one.is_cluster))
         for variant in own:
             try:
@@ -136,7 +137,8 @@ class Session:
             except (HostLost, HandlerError):
                 raise
             except BenchError as error:
-                if not variant.has_front or {one.name for one in self.variants} == {variant.name}:
+                is_alone = {one.name for one in self.variants} == {variant.name}
+                if not variant.has_front or is_alone or self._is_paired:
                     raise
                 self._stop(variant)
                 self.variants.remove(variant)
@@ -168,8 +170,15 @@ class Session:
     def _start_group(self, group: str) -> None:
         self._running.add(group)
         own = [one for one in self.variants if one.group == group and one.target is None]
-        for error in self._start_together(own, self._start).values():
+        for error in self._start_together(self._with_earlier(own), self._start).values():
             raise error
+
+    def _with_earlier(self, variants: list[Variant]) -> list[Variant]:
+        """Add the servers of `--before`. The sides take turns to start first."""
+        if not self._is_paired:
+            return variants
+        earlier = [replace(one, _is_before=True) for one in variants]
+        return earlier + variants if self.generation // 2 % 2 else variants + earlier
 
     def _start_together(
         self, variants: list[Variant], start: Callable[[Variant], None]
@@ -414,6 +423,7 @@ class Session:
         for _ in range(STALLS_MAX):
             if not _has_stalled(spec, measured := self._measured_once(spec)):
                 break
+            spec = replace(spec, _repeats_bodies=False)  # Its warm-up has sent some of them.
         return measured
 
     def _measured_once(self, spec: Asked) -> Measured:
@@ -429,7 +439,7 @@ class Session:
         spec = replace(spec, seconds=share * spec.seconds, warm_up_s=share * spec.warm_up_s)
         if spec.is_sustained:
             load = f"{spec.seconds:.3g} s of sustained load"
-            self._tell(f"watching {spec.variant.name} at {spec.rate:.0f}/s: {load}")
+            self._tell(f"watching {spec.variant._side} at {spec.rate:.0f}/s: {load}")
         between = self._since_last_window(spec)
         return replace(self._timed(spec), share=share, between=between)
 

@@ -33,7 +33,7 @@ from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.variants import MTLS, PLAIN, REFERENCE, TLS, Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.proxies import Kind, Leg, Ports, Proxy, Tool
-from ztransport_bench.run import _start_up, edge, order_broker, server
+from ztransport_bench.run import _before, _start_up, edge, order_broker, server
 from ztransport_bench.run.driver import CLUSTER, GRPC_ECHO
 from ztransport_bench.run.tap.hop import Capture
 
@@ -160,7 +160,9 @@ class Stack:
         command = [*command, "--listen", address(host, site.ports.take())]
         errors = site.folder / f"{self.variant.key.replace(':', '-')}-{role}.log"
         core = site.cores(self.variant)["broker" if role == BACKEND else role]
-        variables = {VARIANT_VARIABLE: self.variant.name}
+        variables = {VARIANT_VARIABLE: self.variant._side}
+        if site.work and site.work.handler:
+            command = _before.command(command, site.work.handler._checkout, site.folder)
         first_core = site.cores(self.variant)["generator"] if self.boots_aside else core
         program = Role(title, command, errors, core=first_core, variables=variables)
         self._cleanup.callback(program.close)

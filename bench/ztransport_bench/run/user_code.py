@@ -11,6 +11,8 @@ import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from ztransport_bench.plan._checkout import INSTALLED
+
 __all__ = ["answering", "described", "digest", "of_servicer"]
 
 OWN_FRAMES = (
@@ -19,7 +21,6 @@ OWN_FRAMES = (
     str(Path(inspect.__file__).with_name("importlib")),
 )
 OWN_PACKAGES = {"__main__", "ztransport", "ztransport_bench", *sys.stdlib_module_names}
-INSTALLED = {"site-packages", "dist-packages"}
 
 
 def answering() -> Callable[[object], None]:
@@ -74,6 +75,22 @@ def digest() -> str:
     for root in roots:
         facts.update(f"{one.relative_to(root)} {_content(one)}" for one in _sources(root))
     return hashlib.sha256(ascii(sorted(facts)).encode()).hexdigest()
+
+
+def _facts(*, with_modules: bool) -> dict[str, object]:
+    """Return the fields of a `Handler` that say what code this process runs."""
+    return {"code": digest(), "_modules": dict(_modules()) if with_modules else {}}
+
+
+def _modules() -> Iterator[tuple[str, tuple[str, object]]]:
+    """Yield each imported module with its file and hash, except Python's and the benchmark's."""
+    python = Path(os.__file__).parent.resolve()
+    for name, module in list(sys.modules.items()):
+        file = getattr(module, "__dict__", {}).get("__file__")
+        if isinstance(file, str) and not file.startswith(OWN_FRAMES[0]):
+            path = Path(file).resolve()
+            if INSTALLED & {*path.parts} or not path.is_relative_to(python):
+                yield name, (str(path), _content(path))
 
 
 def _sources(folder: Path) -> Iterator[Path]:

@@ -1,0 +1,168 @@
+"""Puts the result of a run with `--before` into a sentence, a table and plain data."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ztransport_bench.analysis import _pairs, _reasons, _regressions, intervals
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis._changes import Change, SustainedChange
+from ztransport_bench.analysis.intervals import Estimate
+from ztransport_bench.analysis.record import Record, Run
+from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.report import answer, words
+from ztransport_bench.report.answer import Answer, Section
+from ztransport_bench.report.words import Grid
+
+METHOD = "A and B took turns in one run, so B vs A pairs their windows."
+VERDICTS = {intervals.TIE: "no measurable change"}
+NAMES = {
+    st.CPU: "server CPU time",
+    st.P50: "median latency",
+    st.P99: "p99 latency",
+    st.THROUGHPUT: "throughput",
+}
+DOUBTS = {
+    _pairs.BACKGROUND: "the new code works more in the background, and not all of that is counted",
+    _pairs.REFUSALS: "the new code rejects or fails {} of the messages, up from {}",
+    _pairs.UNFINISHED: "the run is not finished",
+}
+SHARED_SHOWN = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The earlier and the new record, and their changes, whose titles name only the load."""
+
+    runs: tuple[Run, Run]
+    changes: list[Change]
+
+    def of_variant(self, name: str) -> Result:
+        """Return the part for one variant."""
+        return replace(self, changes=[one for one in self.changes if one.variant == name])
+
+    def sentence(self) -> str:
+        """State the verdict, with the figure that decides it."""
+        found = _pairs.conclude(self.runs, self.changes)
+        verdict = words.capitalised(VERDICTS.get(found.cost, found.cost))
+        if found.change is None:
+            return f"{verdict}: no window of both sides gave a result; see --verbose."
+        text = f"{verdict}: {self._name(found.change)} changed by {change(found.change.ratio)}"
+        if found.doubt:
+            doubt = DOUBTS[found.doubt.cause].format(*map(words.percent, found.doubt.figures))
+            return f"{text}, {'and' if found.cost == _reasons.DEARER else 'but'} {doubt}."
+        return f"{text}; try more --blocks." if found.cost == intervals.INCONCLUSIVE else f"{text}."
+
+    def table(self) -> Grid:
+        """Tabulate CPU time, latency and throughput."""
+        rows = []
+        for one in self.changes:
+            is_rate = one.metric == st.THROUGHPUT
+            levels = (
+                f"{words.count(x)}/s" if is_rate else words.duration(x) for x in (one.a, one.b)
+            )
+            rows.append([self._name(one), *levels, change(one.ratio)])
+        return Grid(["", "before", "now", "change"], rows)
+
+    def figures(self) -> dict[str, Any]:
+        """Flatten the verdict and each metric's change. With several loads, that is the worst."""
+        cost = _pairs.conclude(self.runs, self.changes).cost
+        found: dict[str, Any] = {"verdict": VERDICTS.get(cost, cost)}
+        for metric in NAMES:
+            own = (one for one in self.changes if one.metric == metric)
+            worst = max(own, key=lambda one: one._loss(one.ratio.median), default=None)
+            value, *ends = _percents(worst.ratio) if worst else [None]
+            found[f"{metric}_percent"] = value
+            found[f"{metric}_percent_interval"] = (
+                ends if worst and worst.ratio.generations > 1 else None
+            )
+        return found
+
+    def _name(self, one: Change) -> str:
+        has_others = any(other.variant != one.variant for other in self.changes)
+        return f"{NAMES[one.metric]} {one.title}" + f" ({words.heading(one.variant)})" * has_others
+
+
+def between(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Result:
+    """Compare the two sides of a run."""
+    found = _regressions.changes_of(runs, summaries, _load)
+    paired = [one for one in found if not isinstance(one, SustainedChange)]
+    return Result(runs, sorted(paired, key=lambda one: [*NAMES].index(one.metric)))
+
+
+def of(run: Run, summary: Summary) -> Result | None:
+    """Compare a run with its `--before`; None if it had none. Raises BenchError."""
+    if (earlier := _pairs.earlier_side(run)) is None:
+        return None
+    return between((earlier, run), (st.summarise(earlier), summary))
+
+
+def answer_of(run: Run, summary: Summary) -> Answer:
+    """Summarise any run. With `--before`, the change replaces the costs of the variants."""
+    usual = answer.of(summary)
+    if (found := of(run, summary)) is None:
+        return usual
+    old, new = (one.manifest for one in found.runs)
+    caption = f"Before: {_side(old, new)}. Now: {_side(new, old)}. Brackets hold the 95 % interval."
+    budget = usual.recommendation if new.get("p99_budget_s") else ""
+    return replace(
+        usual,
+        recommendation=found.sentence(),
+        sections=[Section(found.table(), budget)],
+        caption=" ".join([caption, *notes(new), *answer._outcomes(summary, summary.scenes)]),
+        notes=[*filter(None, [found.runs[0].cut]), *usual.notes],
+    )
+
+
+def notes(manifest: Record) -> Iterator[str]:
+    """Name what can make the two sides differ less, or more, than their code does."""
+    pair = manifest["pair"]
+    if pair.get("is_identical"):
+        yield "Both sides imported identical code."
+    elif shared := pair.get("shared_modules"):
+        names = [*shared[:SHARED_SHOWN], *["others"] * (len(shared) > SHARED_SHOWN)]
+        yield f"Both sides import the same {words.listed(names)}, so a change there cannot show."
+    if pair.get("file_systems_differ"):
+        yield (
+            "The checkouts are on different file systems. If your code writes files there, name a "
+            "checkout beside yours."
+        )
+
+
+def change(ratio: Estimate) -> str:
+    """Format a ratio as a change with its interval, rounded outwards: "+9.6 % (+7.9 to +11.4)"."""
+    if ratio.generations < 2:
+        return f"about {words.signed(ratio.median)}"
+    value, low, high = _percents(ratio)
+    digits = int(high - low < 10)
+    scale = 10**digits
+    low, high = math.floor(low * scale) / scale, math.ceil(high * scale) / scale
+    return f"{value:+z,.{digits}f} % ({low:+,.{digits}f} to {high:+,.{digits}f})"
+
+
+def _percents(ratio: Estimate) -> Sequence[float]:
+    return [round(100 * (one - 1), 6) for one in (ratio.median, ratio.low, ratio.high)]
+
+
+def _load(scene: Scene) -> str:
+    return f"at {scene.rate:,.0f}/s" if scene.rate else f"with {words.concurrency(scene)}"
+
+
+def _side(own: Record, other: Record) -> str:
+    """Name a side, with the versions in which it differs from the other."""
+    versions, others = _versions(own["environment"]), _versions(other["environment"])
+    different = [f"{name} {one}" for name, one in versions.items() if one != others[name]]
+    return ", with ".join(filter(None, [own["pair"]["name"], words.listed(different)]))
+
+
+def _versions(environment: Record) -> dict[str, object]:
+    packages = environment.get("packages", {})
+    return {
+        "Python": environment.get("python"),
+        "ztransport": packages.get("ztransport"),
+        "Trio": packages.get("trio"),
+        "the build profile": environment.get("built_with", {}).get("profile"),
+    }

@@ -1,0 +1,108 @@
+"""Writes the second record of a run with `--before`, and what each record says of its side."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from ztransport_bench.analysis._pairs import AFTER, BEFORE
+from ztransport_bench.analysis.record import MANIFEST, WINDOWS, Record, RunDirectory, open_run
+from ztransport_bench.host import _git
+from ztransport_bench.plan._before import Before
+from ztransport_bench.plan._checkout import OWN_PACKAGES, is_installed
+from ztransport_bench.plan.handler import Handler
+from ztransport_bench.plan.workloads import Workload
+from ztransport_bench.run import calibration, manifest
+from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.driver import KEPT_WARM_UP_SHARE
+
+
+class Pair:
+    """The record of the earlier code, in a subfolder of the new code's. Raises BenchError."""
+
+    def __init__(self, new: RunDirectory, work: Workload) -> None:
+        assert work.handler is not None  # `--before` is refused without one
+        assert work._before is not None  # checked by the caller
+        self._new, self._work, self._software = new, work._earlier(), work._before.software
+        self._sides = _sides(work._before, work.handler, new.manifest["environment"])
+        path = new.path / BEFORE
+        if new.windows:
+            self.earlier = RunDirectory.resume(path)
+        else:
+            _remove_unpaired(path)
+            self.earlier = RunDirectory.create(path, self._manifest())
+        self.update()
+
+    def note_idle(self, variant: str, spent: Record | None, *, is_before: bool) -> None:
+        """Keep what a side's server did in the wait after the last block."""
+        if spent:
+            self._sides[BEFORE if is_before else AFTER]["idle"][variant] = spent
+
+    def update(self) -> None:
+        """Bring both manifests up to date."""
+        self.earlier.update(**self._manifest())
+        self._new.update(pair=self._sides[AFTER])
+
+    def _manifest(self) -> Record:
+        new = self._new.manifest
+        found = new["scenario"]["calibration"].items()
+        titles = {name: calibration.title(self._work, Calibration(**one)) for name, one in found}
+        return {
+            **new,
+            "environment": {**new["environment"], **self._software},
+            "scenario": new["scenario"]
+            | {"custom": manifest._described(self._work), "titles": titles},
+            "pair": self._sides[BEFORE],
+        }
+
+
+def _remove_unpaired(path: Path) -> None:
+    """Remove what a run left that failed before its first pair of windows was stored."""
+    if (path / MANIFEST).exists():
+        left = open_run(path)
+        if "pair" in left.manifest and len(left.windows) <= 1:
+            with suppress(OSError):  # `RunDirectory.create` reports it.
+                (path / MANIFEST).unlink()
+                (path / WINDOWS).unlink()
+
+
+def _sides(before: Before, new: Handler, environment: Record) -> dict[str, Record]:
+    """Build the key "pair" of each manifest."""
+    earlier, checkout = before.handler, before.handler._checkout
+    current = Path(checkout.current if checkout else "")
+    folder = before.folder or current
+    is_same_python = before.software.get("python", environment["python"]) == environment["python"]
+    common = {
+        "is_identical": is_same_python and _code(earlier) == _code(new),
+        "shared_modules": [] if checkout else _shared(earlier, new),
+        "file_systems_differ": current.stat().st_dev != folder.stat().st_dev,
+        "warm_up_share": KEPT_WARM_UP_SHARE,
+    }
+    commit = {"commit": before.commit, "commit_is_dirty": False} if before.commit else _head(folder)
+    name = "your working tree" if checkout else new.name
+    return {
+        BEFORE: {"side": BEFORE, "name": before.name, "idle": {}, **commit, **common},
+        AFTER: {"side": AFTER, "name": name, "idle": {}, **_head(current), **common},
+    }
+
+
+def _head(folder: Path) -> Record:
+    changed = _git.output(folder, "status", "--porcelain", "--untracked-files=no")
+    return {"commit": _git.output(folder, "rev-parse", "HEAD"), "commit_is_dirty": bool(changed)}
+
+
+def _code(handler: Handler) -> object:
+    hashes = {name: content for name, (_, content) in handler._modules.items()}
+    return handler.name, handler.pickled, hashes
+
+
+def _shared(earlier: Handler, new: Handler) -> list[str]:
+    """Name the user's modules that two functions both import, besides one that defines both."""
+    return sorted(
+        name
+        for name, found in new._modules.items()
+        if earlier._modules.get(name) == found
+        and name.partition(".")[0] not in OWN_PACKAGES
+        and not is_installed(Path(found[0]))
+        and {earlier.module, new.module} != {name}
+    )

@@ -1,0 +1,319 @@
+"""`--before` runs the earlier code and only that, on the same messages, or refuses."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+import venv
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+
+import ztransport
+import ztransport_bench
+from ztransport_bench import BenchError, cli
+from ztransport_bench.analysis.record import open_run
+from ztransport_bench.job import Job
+from ztransport_bench.plan.settings import Settings, profile_of, read
+from ztransport_bench.run import _before
+from ztransport_bench.run.hosts import Hosts
+
+SHORT = {"blocks": 1, "seconds": 0.1, "rate": 300, "in_flight": 2}
+ORDERS = """
+import os
+from shop import VERSION
+
+log = open(os.path.join(os.environ["LOGS"], os.environ.get("BENCH_VARIANT", "test")), "ab", 0)
+
+def handle(message):
+    log.write(b"%s %d %s\\n" % (VERSION, os.getpid(), message.payload.hex().encode()))
+    return b""
+
+def other(message):
+    return handle(message)
+
+def make(number):
+    return b"%d" % number
+
+def setup(node):
+    node.handle("orders.place", handle)
+
+def add(server):
+    import grpc, types
+
+    async def place(request, context):
+        return handle(types.SimpleNamespace(payload=request))
+
+    methods = {"Place": grpc.unary_unary_rpc_method_handler(place)}
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("shop.Orders", methods)])
+"""
+
+
+def write(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+@pytest.fixture
+def top(tmp_path, monkeypatch):
+    """Two checkouts with a package in `src`. That of the current one, `new`, is on the path."""
+    for name in ("old", "new"):
+        write(tmp_path / name / "orders.py", ORDERS)
+        write(tmp_path / name / "src/shop/__init__.py", f"VERSION = b'{name}'\n")
+    (tmp_path / "logs").mkdir()
+    monkeypatch.chdir(tmp_path / "new")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "new/src"))
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    monkeypatch.setenv("LOGS", str(tmp_path / "logs"))
+    return tmp_path
+
+
+def logged(top, name, column=0):
+    return [line.split(" ")[column] for line in (top / "logs" / name).read_text().splitlines()]
+
+
+def versions(top, name="tls"):
+    return [*{*logged(top, f"{name}-before")}, *{*logged(top, name)}]
+
+
+def trial(before="../old", handler="orders:handle"):
+    with _before.unpacked(profile_of(Settings(handler=handler, before=before))) as profile:
+        return Hosts.local().checked(profile)
+
+
+def job(top, **settings):
+    code = {} if "servicer" in settings else {"handler": "orders:handle"}
+    own = {**SHORT, **code, "before": "../old", "directory": top / "r", **settings}
+    return Job(Settings(**own), "test")
+
+
+def measured(top, **settings):
+    job(top, **settings).run(lambda _: None)
+    return open_run(top / "r/before"), open_run(top / "r")
+
+
+def answer(top):
+    return " ".join(str(ztransport_bench.answer(ztransport_bench.load(top / "r"))).split())
+
+
+def git(*words, cwd=None):
+    options = ["-c", "user.name=test", "-c", "user.email=test@localhost", "-c", "gc.auto=0"]
+    subprocess.run(["git", *options, *words], cwd=cwd, check=True, capture_output=True)
+
+
+def commit(folder):
+    for words in (["init"], ["add", "."], ["commit", "-m", "first"]):
+        git(*words, cwd=folder)
+
+
+def test_both_sides_get_the_same_messages_and_new_processes_in_each_block(top, capsys):
+    old, new = measured(top, payload="orders:make", blocks=2)
+    assert versions(top) == ["old", "new"]
+    bodies = [logged(top, name, 2) for name in ("tls-before", "tls")]
+    assert all(len(set(own)) == len(own) for own in bodies)
+    at_rate = [[one["sent"] for one in run.windows if one["rate_asked"]] for run in (old, new)]
+    assert at_rate[0] == at_rate[1]
+    assert len({*bodies[0]} & {*bodies[1]}) >= sum(at_rate[0]) > 0
+    assert [len({*logged(top, name, 1)}) for name in ("tls-before", "tls")] == [3, 3]
+    assert (old.manifest["complete"], new.manifest["complete"]) == (True, True)
+    assert "identical" not in answer(top)
+    assert cli.main(["compare", str(old.path), str(new.path), "--threshold", "100"]) == 0
+    assert "took turns" in capsys.readouterr().out
+
+
+def test_a_revision_is_unpacked_whole_and_the_repository_stays_as_it_was(top):
+    def files():
+        every = filter(Path.is_file, (top / "new").rglob("*"))
+        return {one: (one.read_bytes(), one.stat().st_mtime_ns) for one in every}
+
+    write(top / "new/.gitattributes", "orders.py export-ignore\n")
+    commit(top / "new/src")  # a submodule
+    commit(top / "new")
+    write(top / "new/src/shop/__init__.py", "VERSION = b'edited'\n")
+    was = files()
+    old, new = measured(top, before="HEAD")
+    assert (versions(top), files()) == (["new", "edited"], was)
+    assert [run.manifest["pair"]["commit_is_dirty"] for run in (old, new)] == [False, True]
+    assert f"Before: HEAD ({old.manifest['pair']['commit'][:7]})" in answer(top)
+
+
+def test_identical_sides_are_named_although_a_file_that_neither_imports_differs(top):
+    commit(top / "new")
+    write(top / "new/test_orders.py", "")
+    measured(top, before="HEAD")
+    assert "Both sides imported identical code." in answer(top)
+
+
+def test_two_functions_name_the_modules_that_they_share(top):
+    old, _ = measured(top, before="orders:other")
+    assert old.manifest["scenario"]["custom"]["handler"]["name"] == "orders:other"
+    assert "Both sides import the same shop, so" in answer(top)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"servicer": "orders:setup", "method": "orders.place", "pattern": "cluster", "p99": "1s"},
+        {"servicer": "orders:add", "method": "shop.Orders/Place"},
+        {"pattern": "publish", "rate": ()},
+    ],
+    ids=["cluster", "grpc", "publish"],
+)
+def test_each_kind_of_server_runs_its_own_version(top, settings):
+    old, new = measured(top, **settings)
+    assert versions(top) == ["old", "new"]
+    sustained = [sum("unbroken" in one for one in run.windows) for run in (old, new)]
+    assert sustained[0] == sustained[1] <= ("p99" in settings)
+    assert "server CPU time at" in answer(top)
+
+
+def test_a_checkouts_environment_needs_only_ztransport_and_is_recorded(top):
+    venv.create(top / "old/.venv", symlinks=True)
+    with pytest.raises(BenchError, match=r"its .venv cannot run ztransport \(.*trio.*: install"):
+        trial()
+    packages = Path(sysconfig.get_path("purelib", vars={"base": str(top / "old/.venv")}))
+    (packages / "ztransport").symlink_to(Path(ztransport.__file__).parent)
+    for name in ("trio", "attr", "attrs", "idna", "outcome", "sniffio", "sortedcontainers"):
+        (packages / name).symlink_to(Path(__import__(name).__file__).parent)
+    write(packages / "trio-0.1.dist-info/METADATA", "Name: trio\nVersion: 0.1\n")
+    found = [run.manifest["environment"]["packages"]["trio"] for run in measured(top)]
+    assert found == ["0.1", metadata.version("trio")]
+    assert versions(top) == ["old", "new"]
+    assert "Before: ../old, with" in answer(top)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "directory", "before"),
+    [
+        ("new/main", "new", "", "main"),
+        ("old", "old/feature", "", ".."),
+        ("old", "new", "service", "../../old"),
+        ("old", "new", "service", "../../old/service"),
+    ],
+)
+def test_checkouts_may_be_nested_and_the_run_in_a_subfolder(
+    top, monkeypatch, old, new, directory, before
+):
+    for name, place in (("old", old), ("new", new)):
+        (top / name).rename(top / place)
+        os.renames(top / place / "orders.py", top / place / directory / "orders.py")
+    monkeypatch.chdir(top / new / directory)
+    monkeypatch.setenv("PYTHONPATH", str(top / new / "src"))
+    trial(before)
+    assert versions(top, "check") == ["old", "new"]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "import sys; sys.path.insert(0, {src!r})",
+        "try:\n    import speedups\nexcept BaseException:\n    pass",
+    ],
+)
+def test_an_import_of_the_new_code_is_refused(top, line):
+    write(top / "new/src/speedups.py", "")
+    write(top / "old/orders.py", line.format(src=str(top / "new/src")) + ORDERS)
+    with pytest.raises(BenchError, match=r"--before ../old.* import the new code in .*new/src"):
+        trial()
+
+
+def test_a_late_import_of_the_new_code_ends_the_run(top):
+    write(top / "new/rare.py", "")
+    late = "    if 'tls' in log.name:\n        import rare\n    log.write"
+    write(top / "old/orders.py", ORDERS.replace("    log.write", late))
+    with pytest.raises(BenchError, match=r"import the new code in .*rare.py"):
+        measured(top)
+    write(top / "old/rare.py", "")
+    assert measured(top)[0].manifest["complete"]
+
+
+@pytest.mark.parametrize("source", ["src", "lib"])
+def test_an_installed_copy_of_the_new_code_is_refused(top, monkeypatch, source):
+    shutil.copytree(top / "new/src", packages := top / "site-packages")
+    if source == "lib":
+        (top / "old/src").rename(top / "old/lib")
+        origin = {"url": (top / "new").as_uri(), "dir_info": {}}
+        write(packages / "shop-1.dist-info/direct_url.json", json.dumps(origin))
+        write(packages / "shop-1.dist-info/RECORD", "shop/__init__.py,,\n")
+    monkeypatch.setenv("PYTHONPATH", str(packages))
+    monkeypatch.syspath_prepend(packages)
+    with pytest.raises(BenchError, match=r"import the new code in .*site-packages/shop"):
+        trial()
+
+
+def test_a_new_side_that_imports_the_earlier_code_is_refused(top, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(top / "old/src"))
+    with pytest.raises(BenchError, match="the new side imports the earlier code"):
+        trial()
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"handler": None}, "give --handler or --servicer"),
+        ({"rate": "auto"}, "not auto"),
+        ({"hosts": "a,b"}, "leave out --hosts"),
+        ({"handler": None, "target": "a=zt://127.0.0.1:1?cluster=c"}, "not with --target"),
+        ({"handler": lambda _: b""}, "MODULE:FUNCTION"),
+        ({"before": "../missing"}, "is no folder, MODULE:FUNCTION or Git revision"),
+        ({"before": ""}, "'' is no folder"),
+        ({"before": "--help"}, "is no folder"),
+    ],
+)
+def test_what_cannot_work_is_refused_before_a_process_starts(top, settings, reason):
+    commit(top / "new")
+    with pytest.raises(BenchError, match=reason):
+        job(top, **settings)
+
+
+@pytest.mark.parametrize(
+    ("given", "name"), [("../old", "new/../old"), ("HEAD", "HEAD ("), ("orders:other", "orders:")]
+)
+def test_a_toml_file_names_the_earlier_code_from_its_own_folder(top, monkeypatch, given, name):
+    write(top / "new/run.toml", f'handler = "orders:handle"\nbefore = "{given}"\n')
+    commit(top / "new")
+    monkeypatch.chdir(top)
+    before = profile_of(read(Path("new/run.toml")))._before
+    assert before.name.startswith(name)
+    assert before.handler.paths == (str(top / "new"),)
+
+
+def test_an_interrupted_run_fails_the_gate_and_resumes_only_with_the_same_earlier_code(top):
+    def interrupt(line):
+        if line.startswith("block 2/"):
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        job(top, blocks=2).run(interrupt)
+    assert cli.main(["compare", str(top / "r/before"), str(top / "r")]) == 3
+    write(top / "old/orders.py", f"{ORDERS}\n")
+    with pytest.raises(BenchError, match="other code"):
+        measured(top, blocks=2)
+    write(top / "old/orders.py", ORDERS)
+    old, new = (
+        [(one["block"], one["order"]) for one in run.windows] for run in measured(top, blocks=2)
+    )
+    assert old == new == sorted(set(new))
+    assert new[-1][0] == 1
+
+
+def test_a_marked_test_gets_the_change_of_its_imported_handler(top):
+    test = f"""
+import pytest
+from orders import handle
+
+@pytest.mark.ztransport_benchmark(handler=handle, before="../old", **{SHORT | {"blocks": 2}})
+def test_change(ztransport_cost):
+    low, high = ztransport_cost.figures["change_cpu_percent_interval"]
+    assert low <= ztransport_cost.figures["change_cpu_percent"] <= high
+    assert ztransport_cost.figures["change_verdict"] == "inconclusive"
+"""
+    write(top / "new/test_orders.py", test)
+    command = [sys.executable, "-m", "pytest", "--benchmark"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "1 passed" in done.stdout, done.stdout
+    assert "Inconclusive: server CPU time at 300/s" in done.stdout
+    assert versions(top) == ["old", "new"]

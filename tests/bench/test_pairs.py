@@ -1,0 +1,121 @@
+"""The verdict of a run with `--before`, on records with known costs."""
+
+import json
+import random
+
+import pytest
+
+from tests.support.bench_runs import manifest, window
+from ztransport_bench import cli
+from ztransport_bench.analysis.record import RunDirectory, open_run
+from ztransport_bench.report import compare
+
+COUNT = 1_000
+
+
+def side(path, name, blocks, cpu_us=100, later_us=0, idle_s=0, latency=1, rejected=0, full=False):
+    """Write one side. The machine's speed changes by up to 60 %, but alike for both sides."""
+    made = manifest(["tls"], ["custom"], blocks=blocks)
+    made["scenario"]["custom"] = {"handler": {"name": "orders:handle"}}
+    idle = {"tls": {"seconds": 10, "cpu_s": idle_s}}
+    made["pair"] = {"side": name, "name": f"<{name}>", "idle": idle, "warm_up_share": 0}
+    run, machine, noise = RunDirectory.create(path, made), random.Random(0), random.Random(name)
+    for block in range(blocks):
+        pace = machine.uniform(1, 1.6) * noise.uniform(0.995, 1.005)
+        for number, rate in enumerate([COUNT, COUNT, None]):
+            costs = {"broker": 990 if full and rate else cpu_us * pace}
+            times = [round(2e5 * pace * latency)] * 50
+            load = "open" if rate else "closed"
+            one = window(
+                "tls",
+                block,
+                costs=costs,
+                workload="custom",
+                load=load,
+                count=COUNT,
+                latencies_ns=times,
+            )
+            one |= {"generation": block, "round": number, "rate_asked": rate, "rejected": rejected}
+            if number:
+                one["between"] = {"seconds": 1, "cpu_s": later_us * pace * COUNT / 1e6}
+            run.append(one | {"in_flight": None if rate else 64})
+    run.finish()
+    return open_run(path)
+
+
+def compared(path, new, old=None, blocks=6):
+    earlier = side(path / "before", "before", blocks, **old or {})
+    return compare.of(earlier, side(path, "after", blocks, **new), 3, ["cpu"])
+
+
+@pytest.mark.parametrize(
+    ("cpu_us", "verdict", "regressions"),
+    [(100, "No measurable change", 0), (102, "Dearer", 0), (105, "Dearer", 1), (95, "Cheaper", 0)],
+)
+def test_a_small_change_shows_through_the_machines_drift(tmp_path, cpu_us, verdict, regressions):
+    found = compared(tmp_path, {"cpu_us": cpu_us})
+    assert found.verdict.startswith(f"{verdict}: server CPU time at 1,000/s changed by")
+    assert (len(found.regressions), found.faults) == (regressions, [])
+    (ratio,) = (one.ratio for one in found.changes if one.metric == "cpu")
+    assert ratio.low < cpu_us / 100 < ratio.high < 1.02 * ratio.low
+
+
+@pytest.mark.parametrize(
+    ("new", "doubt"),
+    [
+        ({"later_us": 50}, "works more in the background"),
+        ({"idle_s": 0.15}, "works more in the background"),
+        ({"rejected": 20}, "rejects or fails 2.0 % of the messages, up from 0.0 %"),
+    ],
+)
+def test_deferred_work_and_rejections_are_no_gain(tmp_path, new, doubt):
+    found = compared(tmp_path, {"cpu_us": 50, **new})
+    assert found.verdict.startswith("Inconclusive:")
+    assert doubt in found.verdict
+    assert not found.regressions
+
+
+def test_a_dearer_background_task_is_a_regression(tmp_path):
+    (found,) = compared(tmp_path, {"later_us": 120}, {"later_us": 100}).regressions
+    assert found.ratio.median == pytest.approx(1.1, abs=0.01)
+
+
+def test_a_gain_counts_beside_the_same_task_and_rejections(tmp_path):
+    same = {"later_us": 100, "rejected": 20}
+    assert compared(tmp_path, {"cpu_us": 50, **same}, same).verdict.startswith("Cheaper:")
+
+
+def test_a_new_wait_outweighs_less_cpu_time(tmp_path):
+    found = compared(tmp_path, {"cpu_us": 90, "latency": 2})
+    assert found.verdict.startswith("Dearer: median latency")
+
+
+def test_at_a_rate_that_fills_the_core_the_closed_loop_shows_the_cpu_time(tmp_path):
+    found = compared(tmp_path, {"cpu_us": 110, "full": True}, {"full": True})
+    assert found.verdict.startswith("Dearer: server CPU time with 64 in flight")
+    assert len(found.regressions) == 1
+
+
+@pytest.mark.parametrize("old_side", ["before", "after"], ids=["paired", "separate"])
+def test_one_block_raises_no_alarm(tmp_path, old_side):
+    runs = side(tmp_path / "a", old_side, 1), side(tmp_path / "b", "after", 1, 130, latency=1.3)
+    found = compare.of(*runs, 3, ["cpu", "p50"])
+    assert (found.regressions, len(found.doubts)) == ([], 2)
+    assert "give --blocks 6" in found.verdict
+
+
+def test_sides_of_different_runs_are_not_paired(tmp_path):
+    old, new = side(tmp_path / "a", "before", 6), side(tmp_path / "b", "after", 6, 105)
+    old.manifest["seed"] += 1
+    assert not compare.of(old, new, 3, ["cpu"]).regressions
+
+
+def test_the_terminal_the_page_and_json_give_one_verdict(tmp_path, capsys):
+    sentence = compared(tmp_path, {"cpu_us": 110}).verdict.partition(". ")[0]
+    assert cli.main(["report", str(tmp_path)]) == 0
+    assert sentence in capsys.readouterr().out
+    assert sentence in (page := (tmp_path / "page.html").read_text())
+    assert "Before: &lt;before&gt;" in page
+    assert cli.main(["report", str(tmp_path), "--json"]) == 0
+    change = json.loads(capsys.readouterr().out)["change"]
+    assert (change["verdict"], change["cpu_percent"]) == ("dearer", pytest.approx(10, abs=1))
