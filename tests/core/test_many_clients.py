@@ -1,5 +1,7 @@
 """A server with many clients treats each as it would treat a single one."""
 
+import subprocess
+import sys
 from functools import partial
 
 import pytest
@@ -73,3 +75,31 @@ async def test_a_drain_ends_after_the_last_of_many_clients_has_its_deferred_repl
                 assert not drained
                 reply.send(b"done")
     assert (replies, drained) == ([b"done"] * CLIENTS, [True])
+
+
+GROWTH = """
+import asyncio, mmap, pathlib, sys
+import ztransport as zt
+
+def resident():
+    return int(pathlib.Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
+
+async def main(clients, size):
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None) as node:
+        node.handle("echo", lambda message: message.payload)
+        peers = [await node.connect(node.address, pooled=False) for _ in range(clients)]
+        await peers[0].request("echo", bytes(size))
+        before = resident()
+        for peer in peers:
+            await peer.request("echo", bytes(size))
+        print((resident() - before) // clients)
+
+asyncio.run(main(*map(int, sys.argv[1:])))
+"""
+
+
+@pytest.mark.parametrize("size", [15_000, 300_000])
+def test_a_connection_does_not_keep_the_memory_of_its_messages(size):
+    # Only a new process has no freed memory that would hide the growth.
+    command = [sys.executable, "-c", GROWTH, str(CLIENTS), str(size)]
+    assert int(subprocess.check_output(command, timeout=HANG_SECONDS)) < 20_000

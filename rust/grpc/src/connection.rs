@@ -204,7 +204,7 @@ impl Connection {
     /// Takes the bytes that `h2` has written to its in-memory socket, to send them to the client.
     pub(crate) fn take_output(&mut self) -> BytesMut {
         let mut buffers = self.pipe.buffers();
-        let output = buffers.output.split();
+        let output = buffers.take_output();
         self.unwritten = match buffers.is_blocked {
             true => self.unwritten.saturating_sub(output.len()),
             // `h2` has written everything, so reset the count of unwritten bytes. It would

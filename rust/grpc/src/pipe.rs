@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use ztransport_proto::buffer::IDLE_BYTES;
 
 use crate::limits::READY_BYTES_MAX;
 
@@ -19,6 +20,16 @@ pub(crate) struct Buffers {
     /// Whether `h2`'s last attempt to write found the buffer `output` full, so that it has more to
     /// write.
     pub(crate) is_blocked: bool,
+}
+
+impl Buffers {
+    /// Takes all output. A large one takes its allocation along, so that no connection keeps it.
+    pub(crate) fn take_output(&mut self) -> BytesMut {
+        match self.output.len() > IDLE_BYTES {
+            true => std::mem::take(&mut self.output),
+            false => self.output.split(),
+        }
+    }
 }
 
 /// An in-memory socket. `h2` holds one handle, and the codec another to supply input and take
@@ -80,6 +91,10 @@ impl AsyncRead for Pipe {
         let count = buffer.remaining().min(buffers.input.len());
         buffer.put_slice(&buffers.input[..count]);
         buffers.input.advance(count);
+        // Free a large buffer. After `advance`, only `try_reclaim` shows its whole capacity.
+        if buffers.input.is_empty() && buffers.input.try_reclaim(IDLE_BYTES + 1) {
+            buffers.input = BytesMut::new();
+        }
         Poll::Ready(Ok(()))
     }
 }

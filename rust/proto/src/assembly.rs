@@ -1,7 +1,6 @@
 //! Reassembles fragmented messages.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use crate::buffer::append;
 use crate::error::{Error, Reason, SLOW_MESSAGE};
@@ -44,10 +43,6 @@ impl MinimumRate {
     }
 }
 
-/// The maximum number of reassembly buffers kept for reuse after their messages are complete. Two
-/// suffice: the application holds one message while the next arrives.
-const BUFFERS_KEPT_MAX: usize = 2;
-
 /// A partially received message.
 #[derive(Debug)]
 pub(crate) struct Message {
@@ -66,8 +61,8 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// Starts a message of announced length `total` with its `first` fragment. The buffer `bytes`
-    /// comes from [`Assembly::buffer`].
+    /// Starts a message of announced length `total` with its `first` fragment, in the empty buffer
+    /// `bytes`.
     #[must_use]
     pub(crate) fn new(total: usize, mut bytes: Vec<u8>, first: &[u8], now: Time) -> Self {
         append(&mut bytes, first);
@@ -102,12 +97,6 @@ pub(crate) struct Assembly {
     min_rate: MinimumRate,
     /// The earliest time at which a partial message can fall below the minimum rate.
     next: Option<Time>,
-    /// The buffers of the most recently completed messages. Getting fresh memory from the system
-    /// costs more than copying a payload into it, so a new message reuses one of these buffers once
-    /// the application has dropped its reference.
-    last: Vec<Arc<Vec<u8>>>,
-    /// Whether a message has completed since the last call of `shrink`.
-    is_used: bool,
 }
 
 impl Assembly {
@@ -122,42 +111,6 @@ impl Assembly {
             reply_bytes_max,
             min_rate,
             next: None,
-            last: Vec::new(),
-            is_used: false,
-        }
-    }
-
-    /// Returns an empty buffer for a message of `total` bytes, reusing an old one if possible. The
-    /// pages of a new buffer are committed only as bytes arrive.
-    #[must_use]
-    pub(crate) fn buffer(&mut self, total: usize) -> Vec<u8> {
-        let is_free =
-            |bytes: &Arc<Vec<u8>>| Arc::strong_count(bytes) == 1 && bytes.capacity() >= total;
-        let free = self.last.iter().position(is_free);
-        let bytes = free.and_then(|index| Arc::into_inner(self.last.remove(index)));
-        let mut bytes = bytes.unwrap_or_else(|| Vec::with_capacity(total));
-        bytes.clear();
-        bytes
-    }
-
-    /// Wraps a reassembled message in an `Arc` for the application. A second reference is kept
-    /// here, so that the buffer can be reused once the application has dropped its own.
-    #[must_use]
-    pub(crate) fn share(&mut self, bytes: Vec<u8>) -> Arc<Vec<u8>> {
-        if self.last.len() >= BUFFERS_KEPT_MAX {
-            self.last.remove(0);
-        }
-        let bytes = Arc::new(bytes);
-        self.last.push(Arc::clone(&bytes));
-        self.is_used = true;
-        bytes
-    }
-
-    /// Frees the reassembly buffers kept for reuse, if no message has completed since the last
-    /// call.
-    pub(crate) fn shrink(&mut self) {
-        if !std::mem::take(&mut self.is_used) {
-            self.last = Vec::new();
         }
     }
 
@@ -322,25 +275,6 @@ mod tests {
             assert!(assembly.remove(Key::Request(7)).is_some());
         }
         assert_eq!((assembly.announced(), assembly.next_deadline()), (0, None));
-    }
-
-    #[test]
-    fn w_53_a_reassembly_buffer_is_reused_and_then_freed_when_idle() {
-        let mut assembly = Assembly::new(100, MIN_RATE);
-        let mut bytes = assembly.buffer(1_000);
-        bytes.push(7);
-        let given = assembly.share(bytes);
-        let address = given.as_ptr();
-        let other = assembly.buffer(1_000);
-        assert_ne!(other.as_ptr(), address, "the driver still holds the buffer");
-        drop(given);
-        let again = assembly.buffer(500);
-        assert_eq!((again.as_ptr(), again.len()), (address, 0));
-        drop(assembly.share(again));
-        for kept in [1, 0] {
-            assembly.shrink();
-            assert_eq!(assembly.last.len(), kept);
-        }
     }
 
     #[test]

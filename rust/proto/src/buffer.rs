@@ -1,4 +1,5 @@
-//! Helpers for byte buffers: a bounds-checked reader of little-endian fields, and a fast append.
+//! Helpers for byte buffers: a bounds-checked reader of little-endian fields, a fast append, and
+//! the rule for how much memory an empty buffer keeps.
 
 /// Reads fields from the front of a slice. `None` means that the slice is too short; nothing is
 /// consumed then.
@@ -80,6 +81,19 @@ pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
     bytes
         .chunks(COPY_BYTES)
         .for_each(|piece| out.extend_from_slice(piece));
+}
+
+/// The largest capacity that a connection keeps in an empty buffer.
+pub const IDLE_BYTES: usize = 4 * 1024;
+
+/// Empties a connection's buffer, and frees it if it is large, so that the allocator can give that
+/// memory to the next connection. Shrinking it instead would fragment the heap.
+#[inline]
+pub fn release(buffer: &mut Vec<u8>) {
+    match buffer.capacity() > IDLE_BYTES {
+        true => *buffer = Vec::new(),
+        false => buffer.clear(),
+    }
 }
 
 #[cfg(test)]

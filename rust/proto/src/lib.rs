@@ -53,9 +53,9 @@
 // The modules form layers. Each may import only those before it in this list:
 //
 //   time, limits, fault, error, metadata, payload, event, buffer, frame, table, flow_control,
-//   overhead, deadlines, hello, request, subjects, stream, assembly, lanes, output, liveness,
-//   statistics, connection and zeebe (the files of each add methods to one type), external,
-//   protocol
+//   overhead, deadlines, hello, request, subjects, stream, spares, assembly, lanes, output,
+//   liveness, statistics, connection and zeebe (the files of each add methods to one type),
+//   external, protocol
 //
 // `event` is independent of ZT/1, so that other codecs can produce the same events.
 mod assembly;
@@ -78,6 +78,7 @@ pub mod overhead;
 mod payload;
 pub mod protocol;
 mod request;
+pub mod spares;
 pub mod statistics;
 mod stream;
 mod subjects;

@@ -6,13 +6,10 @@
 
 use std::collections::VecDeque;
 
-use crate::buffer::append;
+use crate::buffer::{IDLE_BYTES, append, release};
 use crate::frame::{Header, put};
 use crate::lanes::Lanes;
 use crate::limits::{HEADER_BYTES, OUTPUT_CHUNK_BYTES, OUTPUT_MARK_BYTES, OUTPUT_POLL_BYTES_MAX};
-
-/// The buffer capacity that an idle connection keeps.
-const IDLE_BYTES: usize = 4 * 1024;
 
 /// The bytes that were last handed out for writing and are not yet marked as sent: their length,
 /// and whether they are control frames or ordered frames.
@@ -41,8 +38,8 @@ pub(crate) struct Output {
     marked: u64,
     polled: Polled,
     control_sent: u64,
-    /// The largest length of the buffer `ready` since the last call of `shrink`.
-    peak: usize,
+    /// The length of the buffer `ready` when it was last emptied, which predicts its next one.
+    last_bytes: usize,
     /// The queues of fragmented messages, which move into the buffer `ready` one fragment at a
     /// time.
     pub(crate) lanes: Lanes,
@@ -67,7 +64,9 @@ impl Output {
         if length >= OUTPUT_MARK_BYTES {
             self.mark();
         }
-        self.ready.reserve(HEADER_BYTES + length);
+        if self.ready.capacity() - self.ready.len() < HEADER_BYTES + length {
+            self.grow(HEADER_BYTES + length);
+        }
         self.ready.extend_from_slice(
             &Header {
                 length: length as u32,
@@ -81,6 +80,18 @@ impl Output {
         if self.written - self.marked >= OUTPUT_MARK_BYTES as u64 {
             self.mark();
         }
+    }
+
+    /// Makes space for `bytes` more. A burst like the last one needs only two allocations, yet a
+    /// lone small frame gets no large buffer.
+    #[cold]
+    fn grow(&mut self, bytes: usize) {
+        let needed = self.ready.len() + bytes;
+        let expected = self.last_bytes.min(match needed > IDLE_BYTES {
+            true => OUTPUT_POLL_BYTES_MAX,
+            false => IDLE_BYTES,
+        });
+        self.ready.reserve(needed.max(expected) - self.ready.len());
     }
 
     #[cold]
@@ -142,7 +153,6 @@ impl Output {
         }
         let bytes = self.chunk_bytes();
         self.polled = Polled::Ready(bytes);
-        self.peak = self.peak.max(self.ready.len());
         &self.ready[self.head..self.head + bytes]
     }
 
@@ -171,8 +181,8 @@ impl Output {
     fn consume_control(&mut self, bytes: usize) {
         self.control_sent += bytes as u64;
         self.control.drain(..bytes);
-        if self.control.is_empty() && self.control.capacity() > IDLE_BYTES {
-            self.control = Vec::new();
+        if self.control.is_empty() {
+            release(&mut self.control);
         }
     }
 
@@ -180,8 +190,11 @@ impl Output {
         self.head += bytes;
         self.sent += bytes as u64;
         if self.head == self.ready.len() {
-            self.ready.clear();
-            self.head = 0;
+            self.last_bytes = std::mem::take(&mut self.head);
+            match self.lanes.is_empty() {
+                true => release(&mut self.ready),
+                false => self.ready.clear(),
+            }
         } else if self.head >= self.ready.len() / 2 && self.head >= OUTPUT_CHUNK_BYTES {
             self.ready.drain(..self.head);
             self.head = 0;
@@ -217,12 +230,11 @@ impl Output {
         self.bytes() == 0
     }
 
-    /// Releases capacity that was not needed since the last call.
+    /// Releases the capacity that an idle connection does not need.
     pub(crate) fn shrink(&mut self) {
-        if self.ready.is_empty() && self.ready.capacity() > 2 * self.peak.max(IDLE_BYTES) {
-            self.ready = Vec::with_capacity(self.peak);
+        if self.ready.is_empty() {
+            release(&mut self.ready);
         }
-        self.peak = self.ready.len();
         self.marks.shrink_to(8);
     }
 

@@ -92,7 +92,7 @@ pub enum Payload {
         /// The offset after the last byte.
         end: u32,
     },
-    /// Bytes in a buffer of their own, such as a message reassembled from fragments. The connection
+    /// Bytes in a buffer of their own, such as a message reassembled from fragments. The engine
     /// may reuse the buffer once this handle is dropped.
     Whole(Arc<Vec<u8>>),
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ztransport_proto::Codec;
-use ztransport_proto::buffer::append;
+use ztransport_proto::buffer::{append, release};
 use ztransport_proto::hello::{Hello, Settings};
 use ztransport_proto::protocol::{HalfClose, Protocols};
 use ztransport_proto::table::Role;
@@ -22,9 +22,6 @@ use crate::limits::{
 };
 use crate::os::{Os, PeerIdentity, Socket};
 use crate::value::Value;
-
-/// The capacity that an idle connection keeps in its buffer for incomplete frames.
-const CARRY_BYTES_KEPT: usize = 4 * 1024;
 
 /// Plaintext output of at least this size is written directly from the codec's buffer. Smaller
 /// pieces are copied together, to save system calls.
@@ -239,8 +236,7 @@ impl<O: Os> Connection<O> {
     pub(super) fn take_carry(&mut self, input: &mut Vec<u8>) {
         input.clear();
         append(input, &self.carry);
-        self.carry.clear();
-        self.carry.shrink_to(CARRY_BYTES_KEPT);
+        release(&mut self.carry);
     }
 
     /// Reads from the socket once, with space for `READ_BYTES_PER_TURN`, and appends the plaintext

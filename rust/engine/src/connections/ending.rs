@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ztransport_proto::Codec;
 use ztransport_proto::error::{Error as ProtocolError, Reason};
 use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::spares::Spares;
 use ztransport_proto::table::{Role, State};
 use ztransport_proto::time::Time;
 use ztransport_tls::Material;
@@ -236,6 +237,10 @@ impl<O: Os> Connections<O> {
     pub(super) fn remove_slot(&mut self, slot: usize) {
         let conn = self.connections.remove(slot);
         self.reactor.os.remove(&conn.socket);
+        if self.connections.is_empty() {
+            // No timer is left that would expire them.
+            self.spares = Spares::default();
+        }
     }
 
     /// Removes those connections of a closing node that are already closed and only wait for the

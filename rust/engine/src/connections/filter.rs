@@ -4,11 +4,10 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ztransport_proto::buffer::append;
+use ztransport_proto::buffer::{append, release};
 use ztransport_tls as tls;
 
 use crate::error::Failure;
-use crate::limits::SEAL_AHEAD_BYTES_MAX;
 use crate::os::PeerIdentity;
 
 /// The layer between one connection's socket and its codec, which encrypts and decrypts if TLS is
@@ -222,11 +221,8 @@ impl Plain {
         let count = socket.write(&self.waiting[self.written..])?;
         self.written += count;
         if self.written == self.waiting.len() {
-            self.waiting.clear();
+            release(&mut self.waiting);
             self.written = 0;
-            // Free the memory of a large burst, but keep enough that steady traffic does not
-            // reallocate.
-            self.waiting.shrink_to(2 * SEAL_AHEAD_BYTES_MAX);
         }
         Ok(count)
     }

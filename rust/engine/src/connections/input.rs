@@ -114,7 +114,9 @@ impl<O: Os> Connections<O> {
         assert!(batch.is_empty(), "a batch belongs to one connection");
         batch.base = batch.parsed;
         let input = &batch.input[batch.base..];
+        codec.swap_spares(&mut self.spares);
         let parsed = codec.handle_input(now, input, &mut batch.events, BATCH_MESSAGES_MAX);
+        codec.swap_spares(&mut self.spares);
         let failed_sends = codec.take_failed_sends();
         conn.read_half = match conn.read_half {
             ReadHalf::Closed => ReadHalf::Closed,

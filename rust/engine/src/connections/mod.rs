@@ -20,6 +20,7 @@ use ztransport_proto::Codec;
 use ztransport_proto::event::SendError;
 use ztransport_proto::fault::Retry;
 use ztransport_proto::protocol::HalfClose;
+use ztransport_proto::spares::Spares;
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
@@ -114,6 +115,8 @@ pub(crate) struct Connections<O: Os> {
     pub(crate) last_traffic: Time,
     /// The read buffer for ciphertext, shared by all connections.
     cipher: Vec<u8>,
+    /// The reassembly buffers, which each connection borrows while it parses.
+    spares: Spares,
     /// The released messages that wait to be forwarded, and the credit withheld for them.
     backlogs: credit::Backlogs,
 }
@@ -133,6 +136,7 @@ impl<O: Os> Connections<O> {
             events: VecDeque::new(),
             used: Used::default(),
             cipher: Vec::new(),
+            spares: Spares::default(),
             backlogs: credit::Backlogs::default(),
         }
     }

@@ -16,6 +16,7 @@ impl<O: Os> Connections<O> {
     /// Handles a connection's timer by checking each of its timeouts. The timer may be stale.
     pub(crate) fn due(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let now = self.reactor.now();
+        self.spares.expire(now);
         let conn = self.connections.get_mut(key.slot as usize);
         let Some(conn) = conn.filter(|conn| conn.key == key) else {
             return Verdict::Continue;

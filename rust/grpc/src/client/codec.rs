@@ -90,7 +90,7 @@ impl ExternalCodec for Connection {
             if self.is_dirty || self.pipe.buffers().is_blocked {
                 self.poll_http();
             }
-            self.pending_output = self.pipe.buffers().output.split();
+            self.pending_output = self.pipe.buffers().take_output();
             self.last_written = self.calls.keys().next_back().copied().unwrap_or_default();
         }
         &self.pending_output

@@ -90,7 +90,7 @@ impl Connection {
         subject: u16,
     ) -> Result<(), Error> {
         let payload = &frame.body()[first.payload.clone()];
-        let memory = self.assembly.buffer(first.total);
+        let memory = self.spares.take(first.total);
         let mut message = Message::new(first.total, memory, payload, self.now);
         message.received_before = self.statistics.received.wire_bytes;
         message.subject = subject;
@@ -198,7 +198,7 @@ impl Connection {
             subject: message.subject,
             deadline: message.deadline,
             metadata: message.metadata,
-            payload: Payload::Whole(self.assembly.share(message.bytes)),
+            payload: Payload::Whole(self.spares.share(message.bytes, self.now)),
         };
         self.deliver(kind, frame.header.id, complete, events)
     }

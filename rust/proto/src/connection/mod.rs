@@ -14,6 +14,7 @@ use crate::liveness::Liveness;
 use crate::output::Output;
 use crate::overhead::Overhead;
 use crate::request::{Incoming, Outgoing, Status};
+use crate::spares::Spares;
 use crate::statistics::Statistics;
 use crate::stream::Streams;
 use crate::subjects;
@@ -79,6 +80,8 @@ pub struct Connection {
     peer_subjects: subjects::Incoming,
     streams: Streams,
     assembly: Assembly,
+    /// The engine's spare buffers while it lends them; see `Codec::swap_spares`.
+    pub(crate) spares: Spares,
     /// The rate limit against floods of incoming frames that carry no message, such as PING.
     overhead: Overhead,
     /// The bytes that our requests and messages occupy in the peer's connection budget.
@@ -145,6 +148,7 @@ impl Connection {
             streams: Streams::new(role),
             progress: progress::Progress::default(),
             assembly: Assembly::new(limits.shares().replies(), min_rate),
+            spares: Spares::default(),
             held_by_peer: Held::default(),
             held_locally: Held::default(),
             reports: Reports::default(),

@@ -68,7 +68,7 @@ impl Connection {
     /// Releases buffer and table memory that went unused during the last ping interval, so that an
     /// idle connection stays small (W-53).
     fn shrink(&mut self) {
-        self.assembly.shrink();
+        self.spares.expire(self.now);
         if self.output.is_empty() {
             self.output.shrink();
             self.incoming.shrink();

@@ -9,6 +9,7 @@ use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Blocked, Limit, Progress};
 use crate::hello::Hello;
 use crate::limits::REQUEST_BATCH_MAX;
+use crate::spares::Spares;
 use crate::statistics::Statistics;
 use crate::table::State;
 use crate::time::Time;
@@ -268,6 +269,15 @@ impl Codec {
     #[inline]
     pub fn take_failed_sends(&mut self) -> Option<(u64, String)> {
         per_protocol!(self, _codec => None, _codec.take_failed_sends(), None)
+    }
+
+    /// Exchanges the codec's spare reassembly buffers with `spares`. Connections share one set if
+    /// this is called before and after `handle_input`. Detecting the protocol frees that set.
+    #[inline]
+    pub fn swap_spares(&mut self, spares: &mut Spares) {
+        if let Self::Zt(codec) | Self::Undecided(codec, _) = self {
+            std::mem::swap(&mut codec.spares, spares);
+        }
     }
 
     /// The time at which the peer last reported that more of our output had arrived. Only ZT/1 has

@@ -3,7 +3,7 @@
 use super::heartbeat;
 use super::wire::{self, Head, Kind};
 use super::{Connection, Stage};
-use crate::buffer::append;
+use crate::buffer::{append, release};
 use crate::error::{Error, Reason, TRUNCATED};
 use crate::event::{Event, Payload};
 use crate::limits::{INPUT_BYTES_MAX, ZEEBE_GATHER_BYTES, ZEEBE_HANDSHAKE_BYTES};
@@ -247,6 +247,9 @@ impl Connection {
             if consumed == 0 && decompressed.len() == before {
                 break;
             }
+        }
+        if decompressed.is_empty() {
+            release(&mut decompressed);
         }
         self.decompressed = decompressed;
         Ok(at)

@@ -6,12 +6,9 @@ use bytes::{Buf, Bytes};
 
 use super::compression::{Compression, Compressor};
 use super::wire::{self, Kind};
-use crate::buffer::append;
+use crate::buffer::{append, release};
 use crate::event::Body;
 use crate::limits::OUTPUT_CHUNK_BYTES;
-
-/// The minimum buffer capacity that an idle connection keeps.
-const IDLE_BYTES: usize = 4 * 1024;
 
 /// The bytes that wait to be sent on a Zeebe connection. Positions count uncompressed bytes.
 #[derive(Debug)]
@@ -189,8 +186,8 @@ impl Output {
     fn consume_ready(&mut self, polled: usize) {
         self.head += polled;
         if self.head == self.ready.len() {
-            self.ready.clear();
-            self.ready.shrink_to(IDLE_BYTES.max(2 * OUTPUT_CHUNK_BYTES));
+            release(&mut self.ready);
+            release(&mut self.compressed);
             self.head = 0;
         } else if self.head >= self.ready.len() / 2 && self.head >= OUTPUT_CHUNK_BYTES {
             self.ready.drain(..self.head);

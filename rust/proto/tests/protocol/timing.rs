@@ -317,7 +317,6 @@ fn w_53_an_idle_connection_holds_little_memory() {
             .unwrap();
     }
     pair.exchange();
-    pair.advance(15_000);
     for end in [&pair.dialer, &pair.acceptor] {
         assert!(end.connection.output_capacity() <= 16 * 1024);
     }
