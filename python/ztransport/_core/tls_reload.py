@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Final
 
-from ztransport._backends.base import Driver, Loader
+from ztransport._backends.base import Driver, Loader, running
 from ztransport._core import expiry
 from ztransport._core.admission import Admission
 from ztransport._core.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Watcher, stamps, until
@@ -50,6 +50,10 @@ async def begin(tls: TLSConfig | None, loader: Loader) -> Rotation | None:
         return None
     rotation = Rotation(tls)
     rotation.material = await loader.run(rotation.load)
+    # Otherwise the first handshake seeds the generator, and stalls the event loop. That is the
+    # lesser harm under a mock clock, which may jump to the next timeout while a thread works.
+    if running().is_real_time():
+        await loader.run(Material._seed_random)
     return rotation
 
 

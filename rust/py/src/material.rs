@@ -89,6 +89,12 @@ impl Material {
             .map_err(|error| errors::tls(py, &error))
     }
 
+    /// Seed the random generator of handshakes. A process's first call blocks for a while.
+    #[staticmethod]
+    fn _seed_random(py: Python<'_>) {
+        py.detach(ztransport_tls::seed_random);
+    }
+
     /// Return all certificates in a file or in bytes as DER.
     #[staticmethod]
     #[pyo3(signature = (given, password=None))]

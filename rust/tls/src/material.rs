@@ -361,6 +361,15 @@ fn check_rekey(records: u64) -> Result<(), Error> {
     Err(Error::configuration("rekey_records", reason))
 }
 
+/// Seeds the process's random generator, unless that has been done since its start or last `fork`.
+///
+/// aws-lc gathers entropy from CPU jitter on first use, which takes tens of milliseconds. Call this
+/// in another thread, so that the first handshake does not stall its event loop.
+pub fn seed_random() {
+    // A generator that fails here also fails each handshake, which reports it.
+    let _ = default_provider().secure_random.fill(&mut [0]);
+}
+
 fn provider(options: &Options) -> Result<CryptoProvider, Error> {
     let mut provider = default_provider();
     provider.cipher_suites = suites(&options.cipher_suites)?;
