@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import functools
+import logging
 import math
 import types
 from contextlib import asynccontextmanager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 from trio.lowlevel import (
@@ -19,6 +20,7 @@ from trio.lowlevel import (
     current_trio_token,
     disable_ki_protection,
     enable_ki_protection,
+    notify_closing,
     remove_instrument,
     reschedule,
     spawn_system_task,
@@ -47,6 +49,15 @@ if TYPE_CHECKING:
     from ztransport.config import IdleStrategy
 
 Loaded = TypeVar("Loaded")
+
+_CANCELLED: Final = (
+    "the engine has stopped, because the nursery of its tasks was cancelled: a handler or callback"
+    " must cancel only its own scopes and nurseries"
+)
+_LEFT_OPEN: Final = (
+    "a synchronous handler or callback has left a cancel scope open, which is ignored from now on:"
+    " exit each scope before you return or yield"
+)
 
 now = trio.current_time
 sleep = trio.sleep
@@ -235,6 +246,19 @@ def _spinning(engine: Engine, idle: IdleStrategy) -> Iterator[None]:
         remove_instrument(spin)
 
 
+@contextmanager
+def _closing_inner_scopes() -> Iterator[None]:
+    """After the block, take the task out of all cancel scopes that were left open in it."""
+    scope = trio.CancelScope().__enter__()
+    try:
+        yield
+    finally:
+        try:
+            scope.__exit__(None, None, None)
+        except RuntimeError:  # Trio has abandoned the inner scopes.
+            logging.getLogger("ztransport").warning(_LEFT_OPEN)
+
+
 class Loop:
     """The engine of one Trio run and the tasks that serve it, shared by all its nodes."""
 
@@ -281,6 +305,7 @@ class Loop:
         self._nursery: trio.Nursery | None = None
         self._started = trio.Event()
         self._tested = trio.Event()
+        self._stopping = trio.Event()
         self._stopped = trio.Event()
 
     async def start(self) -> None:
@@ -341,17 +366,26 @@ class Loop:
         self._nursery.start_soon(self._guard, task)
 
     async def _serve(self) -> None:
+        is_premature = False
         try:
             async with trio.open_nursery() as self._nursery:
                 self._nursery.start_soon(self._guard, self._drive)
                 self._started.set()
+                try:
+                    await trio.sleep_forever()
+                finally:
+                    self._stopping.set()
+                    is_premature = self.users > 0 and self._nursery.cancel_scope.cancel_called
+                    if is_premature:
+                        self._break(RuntimeError(_CANCELLED))
         finally:
             self.log.tell_rest()
             self.engine.clear()
-            # The engine's callbacks refer to this object. Break that reference cycle, which would
-            # keep the engine's memory allocated.
-            del self.engine
-            self._failure = None  # Its traceback may hold the engine too.
+            if not is_premature:
+                # The engine's callbacks refer to this object. Break that reference cycle, which
+                # would keep the engine's memory allocated.
+                del self.engine
+                self._failure = None  # Its traceback may hold the engine too.
             self._stopped.set()
 
     @enable_ki_protection
@@ -366,19 +400,31 @@ class Loop:
                     survives=self._survives,
                     failed=self._break,
                     began=self._fall_back,
+                    sleep=functools.partial(self._lend_task, self._stopping.wait),
                 )
+            if self._stopping.is_set():
+                return
             # Reached in safe mode, or if `trio_poller` does not recognise this Trio version's
             # internals. Run the engine from ordinary tasks instead.
             self._fall_back(["polling"])
             self.begin(self._flush)
             with _spinning(self.engine, self.idle):
-                await self._pump()
+                await self._lend_task(self._pump)
         except trio.Cancelled:
             raise
         except BaseException as error:
             self._break(error)
         finally:
             self._tested.set()
+
+    async def _lend_task(self, wait: Callable[[], Awaitable[None]]) -> None:
+        """Keep awaiting ``wait`` until the loop stops, while synchronous handlers run as this task.
+
+        Their cancel scopes cancel this task too, or shield it. So only `_stopping` ends it.
+        """
+        while not self._stopping.is_set():
+            with _closing_inner_scopes(), suppress(trio.Cancelled):
+                await wait()
 
     def _fall_back(self, uses: list[str]) -> None:
         """Add ``uses`` to the fallbacks, and log all that were found so far."""
@@ -438,7 +484,7 @@ class Loop:
 
     async def _pump(self) -> None:
         turn, descriptor = self._turn, self.engine.fileno()
-        while True:
+        while not self._stopping.is_set():
             if turn():
                 # Yield twice, because Trio shuffles the tasks of each loop iteration. After only
                 # one checkpoint, the engine could run again before the handlers that it has just
@@ -446,14 +492,21 @@ class Loop:
                 await checkpoint()
                 await checkpoint()
             else:
-                await wait_readable(descriptor)
+                try:
+                    await wait_readable(descriptor)
+                except trio.ClosedResourceError:
+                    return
 
     @enable_ki_protection
     async def _flush(self) -> None:
-        engine = self.engine
-        while True:
-            engine.flush()
-            await engine.park_flusher()
+        engine, descriptor = self.engine, self.engine.fileno()
+        try:
+            while True:
+                engine.flush()
+                await engine.park_flusher()
+        except trio.Cancelled:
+            notify_closing(descriptor)  # This wakes `_pump` even if a handler has shielded it.
+            raise
 
     def current_worker(self) -> Worker | None:
         """Return the current task's handle in the pool of handler tasks, if it is in that pool."""
