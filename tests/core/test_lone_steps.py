@@ -1,4 +1,4 @@
-"""A Trio task that runs alone waits for its reply itself, yet its request stays a checkpoint."""
+"""While one Trio task can run, the extension runs its steps, which a program cannot notice."""
 
 import asyncio
 import contextvars
@@ -11,9 +11,9 @@ import sys
 import threading
 import time
 import traceback
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from types import SimpleNamespace
+from types import SimpleNamespace, coroutine
 
 import pytest
 import trio
@@ -30,7 +30,6 @@ from ztransport._backends.safe_mode import VARIABLE
 
 TRIO = TrioBackend()
 WHO = contextvars.ContextVar("who", default="nobody")
-LONE_SECONDS_MAX = trio_poller._LONE_SECONDS_MAX
 
 endless_or_stuck = pytest.mark.parametrize("subject", ["echo", "hang"])
 
@@ -62,10 +61,8 @@ async def serve(started):
 
 @pytest.fixture
 def address(monkeypatch):
-    """Run a server in another thread, because a handler in the caller's run would make it yield."""
+    """Run a server in another thread, so that its tasks do not run alongside the caller."""
     monkeypatch.delenv(VARIABLE, raising=False)
-    # The periodic yield would hide a missing reason to yield.
-    monkeypatch.setattr(trio_poller, "_LONE_SECONDS_MAX", 3600)
     started = queue.Queue()
     thread = threading.Thread(target=trio.run, args=(serve, started))
     thread.start()
@@ -81,27 +78,25 @@ async def connected(address, **settings):
         yield node, await node.connect(address)
 
 
-class Yields:
-    """Awaits a coroutine, and returns whether it has yielded to Trio."""
+def native_wait():
+    """Return the frame of the wait that runs this step; `None` if Trio's loop runs it."""
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+    return next((frame for frame in frames if frame.f_code.co_name == "get_events"), None)
 
-    def __init__(self, coroutine):
-        self.steps = coroutine
 
-    def __await__(self):
-        sent, count = None, 0
-        with suppress(StopIteration):
-            while True:
-                sent = yield self.steps.send(sent)
-                count += 1
-        return count > 0
+async def iterates(awaitable):
+    """Await something, and return whether Trio's loop has had control meanwhile."""
+    before = native_wait()
+    await awaitable
+    return before is None or native_wait() is not before
 
 
 async def until_alone(call):
-    """Repeat a call until it returns without having yielded."""
+    """Repeat a call until it returns without an iteration of Trio's loop."""
     for _ in range(1_000):
-        if not await Yields(call()):
+        if not await iterates(call()):
             return
-    pytest.fail("every call has yielded")
+    pytest.fail("every call has needed an iteration")
 
 
 def echo(peer):
@@ -113,8 +108,8 @@ async def request_for_ever(peer, subject="echo"):
         assert await peer.request(subject, b"%d" % number, timeout=None) == b"%d" % number
 
 
-async def assert_every_request_yields(peer):
-    assert all([await Yields(peer.request("echo", b"")) for _ in range(50)])
+async def assert_every_request_iterates(peer):
+    assert all([await iterates(peer.request("echo", b"")) for _ in range(50)])
 
 
 @pytest.fixture
@@ -123,15 +118,20 @@ def in_next_wait(monkeypatch):
     due, thread = [], threading.current_thread()
 
     class Watched:
-        def __init__(self, *arguments, make=trio_poller.TrioWait, **keywords):
-            self.inner = make(*arguments, **keywords)
+        """Trio's table of descriptors, whose length is read just before each wait."""
 
-        def __getattr__(self, name):
-            if name in {"wait", "get_events"} and due and threading.current_thread() is thread:
+        def __init__(self, registered):
+            self.registered = registered
+
+        def __len__(self):
+            if due and threading.current_thread() is thread:
                 due.pop()()
-            return getattr(self.inner, name)
+            return len(self.registered)
 
-    monkeypatch.setattr(trio_poller, "TrioWait", Watched)
+    def watched(engine, *, registered, make=trio_poller.TrioWait, **keywords):
+        return make(engine, registered=Watched(registered), **keywords)
+
+    monkeypatch.setattr(trio_poller, "TrioWait", watched)
     return due.append
 
 
@@ -163,7 +163,7 @@ async def test_a_task_that_the_caller_starts_runs_during_its_next_request(addres
         for count in range(1, 20):
             await until_alone(echo(peer))
             nursery.start_soon(note)
-            assert await Yields(peer.request("echo", b""))
+            assert await iterates(peer.request("echo", b""))
             await peer.request("echo", b"")  # Trio runs the tasks of an iteration in any order.
             assert len(ran) == count
 
@@ -171,12 +171,15 @@ async def test_a_task_that_the_caller_starts_runs_during_its_next_request(addres
 async def test_every_request_yields_to_a_task_that_is_always_runnable(address):
     async def keep_running():
         while True:
+            steps.append(None)
             await trio.lowlevel.checkpoint()
 
+    steps = []
     async with connected(address) as (_, peer), trio.open_nursery() as nursery:
         await until_alone(echo(peer))
         nursery.start_soon(keep_running)
-        await assert_every_request_yields(peer)
+        await assert_every_request_iterates(peer)
+        assert len(steps) >= 49
         nursery.cancel_scope.cancel()
 
 
@@ -225,8 +228,8 @@ async def test_a_sleeping_task_wakes_during_requests(address, in_next_wait, sour
 
 
 @pytest.mark.parametrize("idle", ["sleep", "spin"])
-@pytest.mark.parametrize("cause", ["timer", "callback", "instrument", "context", "coroutine"])
-async def test_the_very_next_request_yields_once_trio_has_work(address, cause, idle):
+@pytest.mark.parametrize("cause", ["timer", "callback", "instrument"])
+async def test_the_very_next_request_iterates_once_trio_has_work(address, cause, idle):
     async def sleep():
         with timer:
             await trio.sleep_forever()
@@ -240,14 +243,9 @@ async def test_the_very_next_request_yields_once_trio_has_work(address, cause, i
             time.sleep(0.002)  # noqa: ASYNC251
         elif cause == "callback":
             trio.lowlevel.current_trio_token().run_sync_soon(int)
-        elif cause == "instrument":
-            trio.lowlevel.add_instrument(trio.abc.Instrument())
-        elif cause == "coroutine":  # as greenback's portals do
-            task = trio.lowlevel.current_task()
-            task.coro = SimpleNamespace(send=task.coro.send, cr_frame=task.coro.cr_frame)
         else:
-            trio.lowlevel.current_task().context = contextvars.copy_context()
-        assert await Yields(peer.request("echo", b""))
+            trio.lowlevel.add_instrument(trio.abc.Instrument())
+        assert await iterates(peer.request("echo", b""))
         timer.cancel()
 
 
@@ -257,7 +255,6 @@ async def test_a_lone_caller_survives_a_clock_that_goes_back(address, monkeypatc
         # Trio's clock goes back by decades at the end of freezegun's `freeze_time`.
         with monkeypatch.context() as patch:
             patch.setattr(_run, "perf_counter", lambda: time.perf_counter() - 1e9)
-            assert await Yields(peer.request("echo", b""))
             await until_alone(echo(peer))
 
 
@@ -350,14 +347,10 @@ def exit_during_the_wait(address):
     async def main():
         async with connected(address) as (_, peer), trio.open_nursery():
             await until_alone(echo(peer))
-            sys.setprofile(interrupt)
+            signal.setitimer(signal.ITIMER_REAL, 0.2)
             await peer.request("hang", b"", timeout=None)
 
-    def interrupt(_frame, event, function):
-        if event == "c_call" and function.__name__ == "wait":
-            sys.exit(7)
-
-    trio_poller._LONE_SECONDS_MAX = 3600
+    signal.signal(signal.SIGALRM, lambda *_: sys.exit(7))
     trio.run(main)
 
 
@@ -416,7 +409,7 @@ async def test_wait_all_tasks_blocked_sees_every_wait_for_a_reply(address):
     async with connected(address) as (_, peer), trio.open_nursery() as nursery:
         await until_alone(echo(peer))
         nursery.start_soon(trio.testing.wait_all_tasks_blocked, 3600)
-        await assert_every_request_yields(peer)
+        await assert_every_request_iterates(peer)
         for subject in ("hang", "echo"):
             nursery.start_soon(request_for_ever, peer, subject)
             await trio.testing.wait_all_tasks_blocked()
@@ -427,7 +420,7 @@ async def test_wait_all_tasks_blocked_sees_every_wait_for_a_reply(address):
 def test_a_mock_clock_jumps_during_requests(address, subject):
     async def main():
         async with connected(address) as (_, peer), trio.open_nursery() as nursery:
-            await assert_every_request_yields(peer)
+            await assert_every_request_iterates(peer)
             nursery.start_soon(request_for_ever, peer, subject)
             clock.autojump_threshold = 0
             await trio.sleep(100)
@@ -440,7 +433,7 @@ def test_a_mock_clock_jumps_during_requests(address, subject):
 async def test_the_host_of_a_guest_run_keeps_running_during_requests(address):
     async def main():
         async with connected(address) as (_, peer):
-            await assert_every_request_yields(peer)
+            await assert_every_request_iterates(peer)
             with trio.CancelScope() as scope:
                 loop.call_later(0.01, scope.cancel)
                 await request_for_ever(peer)
@@ -482,19 +475,111 @@ async def test_a_handler_can_be_a_lone_caller(address):
             assert await peer.request("call back", b"") == b"alone"
 
 
-async def test_a_caller_that_has_been_alone_for_long_yields(address, monkeypatch):
-    monkeypatch.setattr(trio_poller, "_LONE_SECONDS_MAX", LONE_SECONDS_MAX)
+async def test_async_handlers_run_in_lone_steps_and_reuse_their_task(address):
+    async def who(_):
+        seen.append((native_wait() is not None, trio.lowlevel.current_task()._counter))
+
+    seen = []
+    async with connected(address) as (node, peer):
+        node.handle("who", who)
+        for _ in range(50):
+            await peer.request("call back", b"")
+    assert any(is_lone for is_lone, _ in seen)
+    assert len({task for _, task in seen}) < 10
+
+
+async def test_a_new_context_or_coroutine_takes_effect_at_the_next_step(address):
+    def send(value):
+        sent.append(value)
+        return own.send(value)
+
+    sent, task = [], trio.lowlevel.current_task()
     async with connected(address) as (_, peer):
         await until_alone(echo(peer))
-        time.sleep(LONE_SECONDS_MAX)  # noqa: ASYNC251
-        assert await Yields(peer.request("echo", b""))
+        own, task.context = task.coro, contextvars.copy_context()
+        task.context.run(WHO.set, "new")
+        task.coro = SimpleNamespace(send=send, cr_frame=own.cr_frame)  # as greenback's portals do
+        await peer.request("echo", b"")
+        assert (WHO.get(), len(sent)) == ("new", 1)
+
+
+async def test_a_deadline_expires_when_a_step_advances_a_patched_clock(address, monkeypatch):
+    async with connected(address) as (_, peer):
+        with monkeypatch.context() as patch, trio.move_on_after(HANG_SECONDS / 2) as scope:
+            await until_alone(echo(peer))
+            patch.setattr(_run, "perf_counter", lambda: time.perf_counter() + HANG_SECONDS / 2)
+            await trio.lowlevel.checkpoint()
+        assert scope.cancelled_caught
+
+
+async def test_lone_steps_do_not_grow_trios_heap_of_deadlines(address):
+    deadlines = trio.lowlevel.current_task()._runner.deadlines
+    async with connected(address):
+        with trio.fail_after(1800):
+            for _ in range(3 * _run.DEADLINE_HEAP_MIN_PRUNE_THRESHOLD):
+                with trio.fail_after(3600):
+                    await trio.lowlevel.checkpoint()
+                assert len(deadlines._heap) < 2 * _run.DEADLINE_HEAP_MIN_PRUNE_THRESHOLD
+
+
+async def test_a_tasks_exception_keeps_its_traceback_and_context(address):
+    async def fail():
+        await until_alone(echo(peer))
+        try:
+            raise cause
+        finally:
+            raise KeyError
+
+    cause = OSError()
+    async with connected(address) as (_, peer):
+        with pytest.raises(ExceptionGroup) as raised:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(fail)
+    (error,) = raised.value.exceptions
+    assert [frame.name for frame in traceback.extract_tb(error.__traceback__)] == ["fail"]
+    assert error.__context__ is cause
+
+
+async def test_a_foreign_awaitable_gets_trios_error(address):
+    async with connected(address) as (_, peer):
+        await until_alone(echo(peer))
+        with pytest.raises(TypeError, match="unrecognized yield"):
+            await coroutine(lambda: (yield "an asyncio future"))()
+
+
+@pytest.mark.parametrize("cause", ["cancel", "deadline"])
+async def test_a_task_has_ended_before_any_that_its_last_step_wakes(address, cause):
+    async def wake(scope):
+        await until_alone(echo(peer))
+        scope.deadline = trio.current_time() + (0.001 if cause == "deadline" else -1)
+        time.sleep(0.001)  # noqa: ASYNC251
+
+    async with connected(address) as (_, peer), trio.open_nursery() as nursery:
+        for _ in range(20):
+            with trio.CancelScope() as scope:
+                nursery.start_soon(wake, scope)
+                await trio.sleep_forever()
+            assert not nursery.child_tasks
+
+
+async def test_an_instrument_first_sees_the_end_of_the_step_that_added_it(address):
+    def note(hook, *_):
+        seen.append(hook)
+
+    seen, hooks = [], ["after_task_step", "before_io_wait", "after_io_wait", "before_task_step"]
+    instrument = type("Notes", (), {hook: staticmethod(partial(note, hook)) for hook in hooks})()
+    async with connected(address) as (_, peer):
+        await until_alone(echo(peer))
+        trio.lowlevel.add_instrument(instrument)
+        await trio.lowlevel.checkpoint()
+        assert seen[:4] == hooks
 
 
 @pytest.mark.parametrize("cause", ["safe mode", "untested Trio", "failed self-test"])
-def test_every_request_yields_in_a_fallback(address, cause, monkeypatch):
+def test_every_request_iterates_in_a_fallback(address, cause, monkeypatch):
     async def main():
         async with connected(address) as (_, peer):
-            await assert_every_request_yields(peer)
+            await assert_every_request_iterates(peer)
 
     if cause == "safe mode":
         monkeypatch.setenv(VARIABLE, "1")
@@ -502,5 +587,5 @@ def test_every_request_yields_in_a_fallback(address, cause, monkeypatch):
         monkeypatch.setattr(trio, "__version__", "0.99.0")
     else:
         monkeypatch.setattr(_run.Task, "_cancel_points", property(lambda _: 0, lambda *_: None))
-        assert trio.run(on_trio.find_fallbacks) == ["lone callers"]
+        assert trio.run(on_trio.find_fallbacks) == ["lone steps"]
     TRIO.run(main)

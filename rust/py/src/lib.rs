@@ -119,6 +119,8 @@ mod _ztransport {
     use crate::trio_wait::TrioWait;
     #[pymodule_export]
     use crate::trio_wait::schedule::TrioSchedule;
+    #[pymodule_export]
+    use crate::trio_wait::steps::TrioSteps;
 
     #[pymodule_export]
     const GRPC_RETRIES_MAX: u8 = ztransport_grpc::RETRIES_MAX;

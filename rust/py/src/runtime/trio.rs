@@ -140,14 +140,19 @@ impl Scopes {
 
 /// Returns Trio's record of the innermost cancel scope around `task`.
 #[inline]
-fn cancel_status<'py>(task: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+pub(crate) fn cancel_status<'py>(task: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     task.getattr(intern!(task.py(), "_cancel_status"))
+}
+
+#[inline]
+pub(crate) fn is_cancelled(status: &Bound<'_, PyAny>) -> PyResult<bool> {
+    (status.getattr(intern!(status.py(), "effectively_cancelled"))?).is_truthy()
 }
 
 /// Returns the earliest deadline of the cancel scopes from `status` out to the first shield.
 fn deadline(mut status: Bound<'_, PyAny>) -> PyResult<f64> {
     let (py, mut earliest) = (status.py(), f64::INFINITY);
-    if (status.getattr(intern!(py, "effectively_cancelled"))?).is_truthy()? {
+    if is_cancelled(&status)? {
         return Ok(f64::NEG_INFINITY);
     }
     while !status.is_none() {
