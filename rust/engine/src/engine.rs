@@ -411,6 +411,11 @@ impl<O: Os> Engine<O> {
         (self.turn.nodes.drain_of(node)).is_some_and(|drain| drain.has_timed_out)
     }
 
+    /// Breaks all of a node's connections without sending anything more, as a crash would.
+    pub fn break_connections(&mut self, node: NodeKey) {
+        self.turn.break_connections(node);
+    }
+
     /// Closes a node immediately: pending calls fail, and all its keys become invalid. Returns its
     /// user data.
     pub fn close_node(&mut self, node: NodeKey) -> Value {

@@ -537,6 +537,11 @@ impl NodeCore {
         Ok(self.with(py, |node| node.awaited_handlers())?.unwrap_or(0))
     }
 
+    /// Breaks the node's connections without sending anything more, as a crash would.
+    fn _break_connections(&self, py: Python<'_>) -> PyResult<()> {
+        (self.engine.get()).with(py, |core| core.engine.break_connections(self.key))
+    }
+
     /// Stops waiting for the drain: the node's queued calls fail, and it begins no new ones.
     fn _time_out_drain(&self, py: Python<'_>) -> PyResult<()> {
         (self.engine.get()).with(py, |core| core.engine.time_out_drain(self.key))

@@ -310,6 +310,19 @@ impl<O: Os> Turn<O> {
         }
     }
 
+    /// Breaks all of a node's connections without sending anything more, as a crash would.
+    pub(crate) fn break_connections(&mut self, node: NodeKey) {
+        let Ok(slot) = self.nodes.slot_of(node) else {
+            return;
+        };
+        self.connections.reactor.refresh_clock();
+        for connection in self.connections.of_node(slot) {
+            let how = Close::Lost(Failure::closed());
+            self.connections.close(connection, how);
+        }
+        self.settle();
+    }
+
     /// Closes a node immediately: pending calls fail, and all its keys become invalid. Returns its
     /// user data.
     pub(crate) fn close_node(&mut self, node: NodeKey) -> Value {
