@@ -38,6 +38,8 @@ operations have ended, and then ``{"event": "result", …}`` with these keys:
 - ``histograms`` of nanoseconds, in base64 for `histograms.Histogram`: ``response`` from the
   scheduled send to completion, ``service`` from the actual send, and ``send_delay`` for the
   generator's own lateness.
+- ``per_second``, for an open loop of over a second: the ``count``, ``p50_us``, ``p99_us`` and
+  ``slowest_us`` of the completed operations that were due in each second.
 
 If it cannot run a window, it prints ``{"event": "refused", "error": …}`` and reads the next.
 """

@@ -29,6 +29,7 @@ use crate::request::Requests;
 use crate::schedule;
 use crate::spec::{Kind, Load, Spec};
 use crate::tally::Tally;
+use crate::timeline::Second;
 use crate::window::{Schedule, Window};
 
 /// Maximum length of an input line, in bytes.
@@ -67,6 +68,7 @@ struct Outcome<'a> {
     in_flight_mean: f64,
     negotiated: Option<Negotiated>,
     histograms: Histograms,
+    per_second: Vec<Second>,
 }
 
 #[derive(Serialize)]
@@ -301,6 +303,7 @@ fn outcome(
             service: text(tally.service())?,
             send_delay: text(tally.send_delay())?,
         },
+        per_second: tally.timeline.seconds(),
     })
 }
 

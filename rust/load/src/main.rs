@@ -38,6 +38,7 @@ mod serve;
 mod spec;
 mod subscribe;
 mod tally;
+mod timeline;
 mod timer;
 mod window;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::histogram::{Histogram, empty};
+use crate::timeline::Timeline;
 
 /// The counters and histograms of one measurement window. Times are in nanoseconds.
 #[derive(Debug)]
@@ -15,6 +16,8 @@ pub(crate) struct Tally {
     /// The generator's own lateness: from the scheduled time to the first attempt to send. Waiting
     /// for capacity is excluded.
     send_delay: Histogram,
+    /// The response time by second. Only an open loop fills it.
+    pub(crate) timeline: Timeline,
     /// Whether this is an open loop. In a closed loop, response time equals service time.
     open: bool,
     pub(crate) sent: u64,
@@ -36,11 +39,12 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn new(open: bool) -> Tally {
+    pub(crate) fn new(open: bool, timeline: Timeline) -> Tally {
         Tally {
             response: empty(),
             service: empty(),
             send_delay: empty(),
+            timeline,
             open,
             sent: 0,
             completed: 0,
@@ -58,6 +62,7 @@ impl Tally {
         self.completed += 1;
         self.service.saturating_record(now.saturating_sub(sent));
         if self.open {
+            self.timeline.record(intended, now);
             self.response
                 .saturating_record(now.saturating_sub(intended));
         }

@@ -6,6 +6,7 @@
 //! delay by slowing the generator down (coordinated omission).
 
 use crate::tally::Tally;
+use crate::timeline::Timeline;
 
 /// How long after the end of a measurement the generator may still start sends that are behind
 /// schedule, in nanoseconds.
@@ -68,8 +69,12 @@ impl Window {
     /// Creates a window that starts at `now` and lasts `length`. `in_flight_max` limits only an
     /// open loop.
     pub(crate) fn new(schedule: Schedule, now: u64, length: u64, in_flight_max: usize) -> Window {
+        let tally = match schedule {
+            Schedule::Closed => Tally::new(false, Timeline::default()),
+            Schedule::Open { .. } => Tally::new(true, Timeline::new(now, length)),
+        };
         Window {
-            tally: Tally::new(matches!(schedule, Schedule::Open { .. })),
+            tally,
             schedule,
             begin: now,
             end: now + length,
