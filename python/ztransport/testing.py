@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, Unpack
+from typing import Unpack
 
+import ztransport.sync
 from ztransport._core.node import Node, open_node
 from ztransport._errors import ConfigurationError
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, Limits, NodeSettings
 from ztransport.security import TLSConfig
-
-if TYPE_CHECKING:
-    import ztransport.sync
 
 LOOPBACK_ADDRESS = "127.0.0.1:0"
 
@@ -50,8 +48,8 @@ async def loopback_cluster(
         yield nodes
 
 
-def crash(node: ztransport.Node | ztransport.sync.Node) -> None:
-    """End a node at once, as if its process were killed.
+def crash(node: Node | ztransport.sync.Node) -> None:
+    """End an async or blocking node at once, as if its process were killed.
 
     The node sends nothing more: it neither drains nor leaves its cluster. Its callers get
     `ConnectionLost`, and other members declare it failed.
@@ -60,15 +58,11 @@ def crash(node: ztransport.Node | ztransport.sync.Node) -> None:
     get `Closed` from the node, its groups and its cluster. Exit their blocks as usual, before a
     new node takes the address. Crashing a closed node has no effect.
     """
-    if not isinstance(node, Node):
-        _crash_blocking(node)
-    elif not node._is_closed:
-        node._close_now()
-
-
-def _crash_blocking(node: object) -> None:
-    from ztransport import sync  # Async programs need not load the blocking API.
-
-    if not isinstance(node, sync.Node):
+    if isinstance(node, ztransport.sync.Node):
+        node._loop.call(crash, node._inner)
+    elif not isinstance(node, Node):
         raise ConfigurationError(f"crash takes a node of open_node, not {type(node).__name__}")
-    node._loop.call(crash, node._inner)
+    elif not node._is_closed:
+        # The close refuses queued calls as safe to retry, and no caller must learn that.
+        node._break_connections()
+        node._close_now()
