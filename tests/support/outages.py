@@ -1,12 +1,13 @@
 """Simulates an outage among three gRPC servers, in virtual time.
 
 Only the event loop, the connections and the servers are models. The pool, its health checks, the
-balancer, `Group.request` and the edge's route are the real ones.
+balancer, `Group` and the edge's forwarding are the real ones.
 """
 
 import itertools
 import random
 from collections import deque
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import NamedTuple
@@ -22,13 +23,14 @@ from ztransport._group.replica import Target
 from ztransport.edge import Call, Caller, zeebe
 from ztransport.edge.upstream._route import UpstreamRoute
 from ztransport.edge.upstream._servers import Upstreams
+from ztransport.edge.upstream._streams import StreamForwarder
 from ztransport.grpc import Status
 
 METHOD = f"{zeebe.SERVICE}/CreateProcessInstance"
 NAMES = "abc"
 ROUND_TRIP_SECONDS = 0.002
-DENIED = "denied"
-"""The caller whose calls every server rejects."""
+REJECTED = {"denied": Status.PERMISSION_DENIED, "missing": Status.NOT_FOUND}
+"""The callers whose calls every server rejects."""
 
 
 class State(NamedTuple):
@@ -41,6 +43,8 @@ class State(NamedTuple):
     """The share of calls that are refused at random. A sidecar refuses checks too."""
     status: Status | None = None
     """The status with which every call ends at once, while checks pass."""
+    is_serving: bool = True
+    """What the health service reports, even if calls still work."""
     is_down: bool = False
     is_stopping: bool = False
     """Whether a server that is down still finishes the calls that it has accepted."""
@@ -57,6 +61,10 @@ class Situation(NamedTuple):
     call_seconds: float = 0.4
     timeout: float = 3.0
     seconds: float = 22.0
+    batch: int = 1
+    """How many calls arrive together."""
+    foreign: float = 0.0
+    """The share of the load that other programs send, round robin."""
 
 
 class Row(NamedTuple):
@@ -74,6 +82,8 @@ class Outcome:
 
     calls: int = 0
     failed: int = 0
+    seconds: float = 0.0
+    """The total duration of the calls."""
     changes: dict[str, list[float]] = field(default_factory=lambda: {name: [] for name in NAMES})
     """By server, the times at which health checks took it out of service and back, in turn."""
 
@@ -98,6 +108,9 @@ class Server:
             self._postponed.append((self.receive, waiter, subject, payload))
         elif subject == CHECK and state.loses_checks:
             pass
+        elif subject == CHECK and not state.is_serving:
+            is_shed = self._random.random() < state.shed
+            waiter.end(zt.Rejected(Status.RESOURCE_EXHAUSTED) if is_shed else NOT_SERVING)
         elif (refusal := self._refusal(subject == CHECK, payload)) is not None:
             waiter.end(refusal)
         else:
@@ -117,7 +130,7 @@ class Server:
             (is_check and not state.has_health_service, Status.UNIMPLEMENTED),
             (is_full or (is_shed and not is_check), Status.RESOURCE_EXHAUSTED),
             (state.status and not is_check, state.status),
-            (payload == DENIED.encode(), Status.PERMISSION_DENIED),
+            (payload.isalpha(), REJECTED.get(payload.decode())),
         ]
         return next((zt.Rejected(code) for applies, code in reasons if applies), None)
 
@@ -138,6 +151,38 @@ class Server:
         self._work()
 
 
+class Stream:
+    """What a group and the edge use of a `zt.Stream` with one message each way."""
+
+    sent_count, trailers, is_closed = 1, (), True
+
+    def __init__(self, start):
+        self._start, self._on_end = start, id
+
+    async def _enter(self, **_):
+        self.reply = self._start(self._call_timeout)
+
+    @property
+    def headers(self):
+        return None if self.reply.outcome is None else ()
+
+    @property
+    def is_peer_finished(self):
+        return isinstance(self.reply.outcome, bytes)
+
+    async def _readable(self):
+        with suppress(zt.Error):
+            await self.reply
+
+    def _batch(self):
+        return [self.reply.unwrap()]
+
+    def close(self):
+        self._on_end(None if self.is_peer_finished else self.reply.outcome)
+
+    _finish = _forward = staticmethod(lambda *_: True)
+
+
 class Connection:
     """What a pool uses of a `Peer`."""
 
@@ -146,10 +191,17 @@ class Connection:
     is_away = _has_unread_input = False
 
     def __init__(self, loop, server):
-        self._loop, self._server, self._closed, self._calls = loop, server, Waiter(), []
+        self._loop, self._server, self._closed = loop, server, Waiter()
+        self._calls, self._streams = [], []
+
+    def open_stream(self, subject, payload, **_):
+        return Stream(lambda timeout: self._send(self._streams, subject, payload, timeout))
 
     def _request(self, subject, payload, timeout, _metadata):
-        self._calls.append(waiter := Waiter())
+        return self._send(self._calls, subject, payload, timeout)
+
+    def _send(self, waiters, subject, payload, timeout):
+        waiters.append(waiter := Waiter())
         self._loop.call_later(ROUND_TRIP_SECONDS, self._server.receive, waiter, subject, payload)
         if timeout is not None:
             self._loop.call_later(timeout, self._expire, waiter)
@@ -161,7 +213,12 @@ class Connection:
 
     @property
     def _load(self):
-        return sum(each.outcome is None for each in self._calls), 0
+        return sum(each.outcome is None for each in self._calls), self._streams_open
+
+    @property
+    def _streams_open(self):
+        self._streams[:] = [each for each in self._streams if each.outcome is None]
+        return len(self._streams)
 
     def statistics(self):
         acknowledges = self._server.has_sidecar or not self._server.state.is_frozen
@@ -181,26 +238,57 @@ class Connection:
 
 def round_robin(pool):
     """The baseline, which ignores load, failures and health."""
-    connections = [pool.node._new_peer(name) for name in NAMES]
-    ordinary, denied = itertools.cycle(connections), itertools.cycle(connections)
+    connections = itertools.cycle([pool.node._new_peer(name) for name in NAMES])
+    return lambda _, payload, timeout: next(connections)._request(METHOD, payload, timeout, ())
 
-    def request(caller, payload, timeout):
-        return next(denied if caller == DENIED else ordinary)._request(METHOD, payload, timeout, ())
+
+def _group(pool):
+    pool.update({name: Target(name) for name in NAMES})
+    return zt.Group(pool)
+
+
+def group(pool):
+    opened = _group(pool)
+    return lambda _, payload, timeout: opened.request(METHOD, payload, timeout=timeout)
+
+
+def group_keys(pool):
+    opened = _group(pool)
+    return lambda _, payload, timeout: opened.request(METHOD, payload, key=payload, timeout=timeout)
+
+
+def group_streams(pool):
+    opened = _group(pool)
+
+    async def request(_, payload, timeout):
+        with closing(await opened.open_stream(METHOD, payload, timeout=timeout)) as stream:
+            await stream.reply
 
     return request
 
 
-def group(pool):
+def _route(pool):
+    names = SimpleNamespace(targets={name: {name: Target(name)} for name in NAMES})
+    pool.is_shared = True
     pool.update({name: Target(name) for name in NAMES})
-    opened = zt.Group(pool)
-    return lambda _, payload, timeout: opened.request(METHOD, payload, timeout=timeout)
+    return UpstreamRoute(Upstreams(pool, names), None, forward_credentials=False)
+
+
+def edge_streams(pool):
+    forwarder = StreamForwarder(route := _route(pool), route._upstreams)
+
+    def request(caller, payload, timeout):
+        client = SimpleNamespace(is_peer_finished=True, sent_count=1, set_trailers=id)
+        client._batch = lambda: [payload]
+        call = Call("shop.Orders/Place", b"", {}, None, stream=client, request=client, wait=timeout)
+        call.caller = Caller(caller, "client", "token")
+        return forwarder.stream(call, client)
+
+    return request
 
 
 def edge(pool):
-    names = SimpleNamespace(targets={name: {name: Target(name)} for name in NAMES})
-    route = UpstreamRoute(Upstreams(pool, names), None, forward_credentials=False)
-    pool.is_shared = True
-    pool.update({name: Target(name) for name in NAMES})
+    route = _route(pool)
 
     async def request(caller, payload, timeout):
         call = Call(METHOD, payload, {}, None, caller=Caller(caller, "client", "token"))
@@ -218,11 +306,14 @@ def _pool(loop, servers, patch):
         patch.setattr(f"ztransport._group.{module}.Notifier", Notifier)
     patch.setattr("ztransport._group.balancer._RANDOM", random.Random(0))
     patch.setattr("ztransport._group.group.before_failing", loop.raise_if_cancelled)
+    patch.setattr("ztransport._group.group.pause_if_due", loop.raise_if_cancelled)
+    patch.setattr("ztransport.edge.upstream._streams.seconds_left", lambda call: call.wait)
     patch.setattr("ztransport._backends.base.running", lambda: loop)
     node = SimpleNamespace(
         **dict.fromkeys(["engine", "_log", "_node_token"]),
         **dict.fromkeys(["_is_draining", "_is_closed", "_dials_tls"], False),
         _driver=loop,
+        _limits=zt.Limits(),
         _begin=loop.start,
         _memberships=set(),
         _backoff=lambda: Backoff(zt.Limits(), loop.now),
@@ -237,30 +328,35 @@ def _arrivals(situation, row, callers):
     """Yield the time, caller and payload of each call. The payload is its seconds of work."""
     chance, now = random.Random(0), 0.1
     rate = row.load * len(NAMES) * situation.workers / situation.call_seconds
-    while (now := now + chance.expovariate(rate)) < situation.seconds:
-        caller, work = chance.choice("xyz"), chance.uniform(0.5, 1.5) * situation.call_seconds
-        yield now, str(now) if callers == "many" else caller, b"%f" % work
-        other_at = chance.uniform(0.1, situation.seconds)
-        if callers == DENIED:
-            yield other_at, DENIED, DENIED.encode()
+    while (now := now + chance.expovariate(rate / situation.batch)) < situation.seconds:
+        for _ in range(situation.batch):
+            caller, work = chance.choice("xyz"), chance.uniform(0.5, 1.5) * situation.call_seconds
+            caller = str(now) if callers == "many" else caller
+            is_foreign = situation.foreign and chance.random() < situation.foreign
+            yield now, None if is_foreign else caller, b"%f" % work
+            other_at = chance.uniform(0.1, situation.seconds)
+            if callers in REJECTED:
+                yield other_at, callers, callers.encode()
 
 
-def simulate(front, situation, row, callers):
-    """Make a row's calls through ``front``: `round_robin`, `group` or `edge`.
+def simulate(front, situation, row, callers, arrivals=None):
+    """Make a row's calls, or else ``arrivals``, through ``front``, such as `group` or `edge`.
 
-    ``callers`` is ``few``, ``many`` with one call each, or ``denied``: a few, and that one too.
+    ``callers`` is ``few``, ``many`` with one call each, or one of `REJECTED`: a few, and that one.
     """
-    loop, outcome = Loop(), Outcome()
+    loop, outcome, ignored = Loop(), Outcome(), Outcome()
     servers = {name: Server(loop, situation.workers, row.has_sidecar, name) for name in NAMES}
     for name, (at, state) in itertools.product(NAMES[: row.affected], situation.states.items()):
         loop.call_later(at, servers[name].change, state)
 
     async def call(caller, payload):
+        began, counted = loop.now(), outcome if caller and caller not in REJECTED else ignored
         try:
-            await request(caller, payload, situation.timeout)
+            await (request if caller else foreign)(caller, payload, situation.timeout)
         except zt.Error:
-            outcome.failed += caller != DENIED
-        outcome.calls += caller != DENIED
+            counted.failed += 1
+        counted.calls += 1
+        counted.seconds += loop.now() - began
 
     async def watch():
         while await pool.changed.wait() and not pool.is_closed:
@@ -270,8 +366,9 @@ def simulate(front, situation, row, callers):
 
     with pytest.MonkeyPatch.context() as patch:
         request = front(pool := _pool(loop, servers, patch))
+        foreign = round_robin(pool)
         loop.start(watch)
-        for at, caller, payload in _arrivals(situation, row, callers):
+        for at, caller, payload in arrivals or _arrivals(situation, row, callers):
             loop.start(call, caller, payload, after=at)
         loop.run_until(situation.seconds + situation.timeout)
         pool.close()
