@@ -138,48 +138,6 @@ async def test_commands_that_zeebe_rejects_send_no_calls_to_a_busier_gateway(sta
             waiting.cancel()
 
 
-def test_only_the_latest_failures_are_remembered():
-    load, upstream = _load.StreamLoad(), Endpoint("a")
-    calls = [Call(f"a.B/C{number}", b"", {}, None) for number in range(_load.FAILURES_MAX + 1)]
-    for call in calls:
-        call.details["upstream"] = upstream.name
-        load.failed(call)
-    assert [call for call in calls if load.may_divert(call, upstream)] == calls[:1]
-
-
-def test_failures_steer_other_callers_only_while_several_have_just_begun_to_fail():
-    load, upstream = _load.StreamLoad(), Endpoint("a")
-    one, two, other = (Call(PLACE, b"", {}, object(), details={"upstream": "a"}) for _ in range(3))
-    for call in (one, one):
-        load.failed(call)
-    assert [load.may_divert(call, upstream) for call in (one, other)] == [False, True]
-    load.failed(two)
-    assert not load.may_divert(other, upstream)
-    load.succeeded(other)
-    for call in (one, two):
-        load.failed(call)
-    assert [load.may_divert(call, upstream) for call in (one, other)] == [False, True]
-
-
-def test_one_success_does_not_bring_all_new_callers_back_to_a_shedding_upstream():
-    load, upstream = _load.StreamLoad(), Endpoint("a")
-    new, *others = (Call(PLACE, b"", {}, object(), details={"upstream": "a"}) for _ in range(20))
-    for call in others:
-        load.failed(call)
-    for is_preferred in (False, False, True):
-        load.succeeded(new)
-        assert load.may_divert(new, upstream) == is_preferred
-
-
-def test_a_caller_whose_every_other_call_fails_steers_nobody_else():
-    load, upstream = _load.StreamLoad(), Endpoint("a")
-    one, other = (Call(PLACE, b"", {}, object(), details={"upstream": "a"}) for _ in range(2))
-    for _ in range(10):
-        load.failed(one)
-        assert load.may_divert(other, upstream)
-        load.succeeded(one)
-
-
 async def test_a_retried_call_counts_at_the_upstream_that_processes_it():
     with scripted(Request.reset) as (refusing, refused), scripted(respond) as (address, requests):
         async with edge(refusing, address) as (opened, client):

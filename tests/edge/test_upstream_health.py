@@ -163,6 +163,16 @@ async def test_a_refused_check_does_not_count_after_an_answer(
             assert verdicts(opened, address) == [verdict]
 
 
+async def test_the_end_of_a_poll_without_jobs_is_an_answer():
+    with scripted(ending(0)) as (address, _):
+        async with edge(address) as (opened, client):
+            poll = zeebe.ActivateJobsRequest(type="pay", maxJobsToActivate=1).SerializeToString()
+            assert not await in_thread(
+                list, client.channel.unary_stream(f"/{zeebe.ACTIVATE}")(poll)
+            )
+            assert opened._upstreams.pool.replicas[address].activity.answered_at > 0
+
+
 async def test_an_open_stream_of_a_group_does_not_excuse_a_refused_check(monkeypatch):
     monkeypatch.setattr(health, "ANSWER_SECONDS", 2 * HANG_SECONDS)
     checks = [Request.echo]
@@ -194,6 +204,18 @@ async def test_an_upstream_that_answers_nothing_leaves_until_a_new_check_passes(
             await until(lambda: verdicts(opened, bad) == ["serving"])
 
 
+async def test_a_waiting_job_stream_does_not_excuse_an_unanswered_check(monkeypatch):
+    monkeypatch.setattr(health, "STALL_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr(health, "REPLY_SECONDS", 0.05)
+    with scripted(lambda _: b"", check=lambda _: b"") as (address, requests):
+        async with edge(address) as (opened, client):
+            waiting = client.streaming()
+            await until(lambda: requests)
+            monkeypatch.setattr(health, "STALL_SECONDS", 0)
+            await until(lambda: verdicts(opened, address) == ["stalled"])
+            waiting.cancel()
+
+
 @pytest.mark.parametrize(
     ("is_down", "has_calls", "ages"),
     [
@@ -217,15 +239,6 @@ def test_messages_of_old_streams_show_that_a_server_is_not_frozen_but_are_no_ans
     assert not activity.is_answering(5)
     activity.count_stream_messages(9, 1)
     assert [activity.while_unanswered(now, "serving") for now in (11, 12)] == ["serving", "stalled"]
-
-
-def test_a_long_call_raises_the_time_until_a_stall_for_a_while():
-    (activity := health.Activity()).check_began(0)
-    activity.was_only_busy(15)
-    assert [activity.while_unanswered(now, "serving") for now in (30, 31)] == ["serving", "stalled"]
-    for _ in range(180):
-        activity.check_ended()
-    assert activity.while_unanswered(7, "serving") == "stalled"
 
 
 async def test_a_group_ejects_an_unavailable_server_unless_it_is_the_last(caplog):

@@ -87,6 +87,10 @@ class Outcome:
     changes: dict[str, list[float]] = field(default_factory=lambda: {name: [] for name in NAMES})
     """By server, the times at which health checks took it out of service and back, in turn."""
 
+    @property
+    def mean_seconds(self):
+        return self.seconds / self.calls
+
 
 class Server:
     """Workers and a queue, which keeps the place of a call even after its caller has given up."""
@@ -305,6 +309,7 @@ def _pool(loop, servers, patch):
     for module in ("pool", "health", "hedging"):
         patch.setattr(f"ztransport._group.{module}.Notifier", Notifier)
     patch.setattr("ztransport._group.balancer._RANDOM", random.Random(0))
+    patch.setattr("ztransport._group.calls.random", random.Random(0))
     patch.setattr("ztransport._group.group.before_failing", loop.raise_if_cancelled)
     patch.setattr("ztransport._group.group.pause_if_due", loop.raise_if_cancelled)
     patch.setattr("ztransport.edge.upstream._streams.seconds_left", lambda call: call.wait)

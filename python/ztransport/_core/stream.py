@@ -63,6 +63,7 @@ class Stream(StreamCore):
         "_call_timeout",
         "_next_peer",
         "_on_acknowledged",
+        "_on_end",
         "_open_timeout",
         "_outer_error",
         "_part_senders",
@@ -73,6 +74,9 @@ class Stream(StreamCore):
     """Set on streams that a `Group` opens: returns the peer at which a refused gRPC call is
     retried, or raises.
     """
+
+    _on_end: Callable[[BaseException | None], None] | None
+    """Set on streams that a `Group` opens: is called once, when the stream is closed or dropped."""
 
     _outer_error: BaseException | None
     """The exception that was already being handled when the stream was opened, perhaps around the
@@ -160,12 +164,28 @@ class Stream(StreamCore):
 
     def _end(self, *, has_failed: bool) -> None:
         self._outer_error = None  # Its traceback may refer to the stream.
+        self._report_end()
         if has_failed:
             self._abort()
         self._leave()
 
+    def _report_end(self) -> None:
+        if (on_end := getattr(self, "_on_end", None)) is None:
+            return
+        self._on_end = None
+        try:
+            if self._is_broken_off and not self.is_closed_by_peer:
+                self._check_open()
+        except Error as error:
+            on_end(asyncio.CancelledError() if isinstance(error, Closed) else error)
+        else:
+            on_end(None if self.is_closed_by_peer else asyncio.CancelledError())
+
     def __del__(self) -> None:
         # A finalizer may run in any thread, and inside any call, so the event loop does the work.
+        if getattr(self, "_on_end", None) and self._is_closed:
+            with suppress(RuntimeError, Error):  # The loop has ended.
+                self.peer._engine.call_soon(self._report_end)
         if self._is_left_open:
             self._outer_error = None
             with suppress(RuntimeError):  # The loop has ended.

@@ -13,14 +13,14 @@ import math
 import random
 from collections import deque
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from zlib import crc32
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator
 
 FAILURES_MAX: Final = 5
-"""Consecutive failures that eject an endpoint."""
+"""How many failures in a row are no coincidence. For example, they eject an endpoint."""
 
 EJECTION_SECONDS_MIN: Final = 1.0
 EJECTION_SECONDS_MAX: Final = 10.0
@@ -30,6 +30,9 @@ the first call after an ejection fails too.
 
 HEALTHY_SHARE_MIN: Final = 1 / 3
 """The minimum share of the connected endpoints that ejection leaves in service."""
+
+REMEMBERED_MAX: Final = 4_096
+"""Limit of each table by subject or caller. A further entry replaces the oldest."""
 
 _LOAD: Final = attrgetter("running")
 
@@ -41,15 +44,7 @@ class Endpoint:
     """The balancer's state for one peer: its load, failures and ejection."""
 
     # Every call uses these, and a replica has more attributes than CPython stores inline.
-    __slots__ = (
-        "__dict__",
-        "__weakref__",
-        "failures",
-        "is_ejected",
-        "is_failing",
-        "name",
-        "running",
-    )
+    __slots__ = "__dict__", "__weakref__", "failures", "is_ejected", "name", "running", "suspicion"
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -57,8 +52,8 @@ class Endpoint:
         """Calls in flight, counted by the caller."""
         self.failures = 0
         """Failures since the last success. It is not 0 while the endpoint is ejected."""
-        self.is_failing = False
-        """Whether to give the endpoint no call out of turn. One that fails at once looks idle."""
+        self.suspicion: dict[object, float] = {}
+        """The evidence that the endpoint fails a subject, and each failing subject and caller."""
         self.is_connected = False
         self.is_ejected = False
         self.is_responsive = True
@@ -71,6 +66,10 @@ class Endpoint:
         digest = hashlib.blake2b(name.encode(), digest_size=8).digest()
         self.multiplier = int.from_bytes(digest) | 1
 
+    def fails(self, subject: str, caller: object) -> bool:
+        """Whether to send such calls only in turn. An endpoint that fails at once looks idle."""
+        return self.suspicion.get(subject, 0) > 1 or (subject, caller) in self.suspicion
+
 
 Item = TypeVar("Item", bound=Endpoint)
 
@@ -82,6 +81,7 @@ class Balancer(Generic[Item]):
         self._on_restored = on_restored
         self.healthy: deque[Item] = deque()
         self._ejected: list[Item] = []
+        self._turns: dict[str, str] = {}
 
     def connected(self, endpoint: Item) -> None:
         """Make a newly connected peer eligible for calls.
@@ -92,6 +92,7 @@ class Balancer(Generic[Item]):
         """
         endpoint.is_connected = endpoint.is_responsive = True
         endpoint.trial_at = -math.inf
+        endpoint.suspicion.clear()  # A restarted peer must catch up on streams, which rarely end.
         endpoints = self._ejected if endpoint.is_ejected else self.healthy
         endpoints.insert(_RANDOM.randint(0, len(endpoints)), endpoint)
 
@@ -114,21 +115,47 @@ class Balancer(Generic[Item]):
         self._ejected.clear()
         self._on_restored = id  # It may refer to the owner, which a cycle would keep alive.
 
-    def pick(self, now: float, key: bytes | None, tried: Collection[Item] = ()) -> Item | None:
+    def pick(
+        self, now: float, key: bytes | None, tried: Collection[Item] = (), subject: str = ""
+    ) -> Item | None:
         """Choose the least busy peer, or the one that ``key`` hashes to. Ties go round robin."""
         healthy = self.healthy
         if tried or self._ejected or not healthy:
-            return self._pick_degraded(now, key, tried)
+            if not (found := self._candidates(now, key, tried)):
+                return None
+            best = _chosen(min(found, key=_LOAD) if key is None else _owner(found, key), now)
+            return best if tried or key is not None else self.unless_failing(best, subject)
         if key is not None:
             return _owner(healthy, key)
         healthy.rotate()
         best = healthy[0]
-        if not best.running:
+        if best.running:
+            for endpoint in healthy:  # For a few endpoints, this is twice as fast as `min`.
+                if endpoint.running < best.running:
+                    best = endpoint
+        return self.unless_failing(best, subject) if best.suspicion else best
+
+    def unless_failing(
+        self, best: Item, subject: str, caller: object = "", load: Callable[[Item], int] = _LOAD
+    ) -> Item:
+        """Return the least busy peer, ``best``, or another if it fails and this is not its turn."""
+        if best.is_ejected or not best.fails(subject, caller):
             return best
-        for endpoint in healthy:  # For a few endpoints, this is twice as fast as `min` with a key.
-            if endpoint.running < best.running and not endpoint.is_failing:
-                best = endpoint
-        return best
+        working = [each for each in self.healthy if not each.fails(subject, caller)]
+        return min([self.next_in_turn(subject), *working], key=load)
+
+    def next_in_turn(self, subject: str) -> Item:
+        """Return the next healthy peer in a subject's own round robin.
+
+        In a shared one, callers that alternate between subjects would send each to one peer.
+        """
+        chosen = self.healthy[0]
+        if (last := self._turns.pop(subject, None)) is not None:
+            later = [each for each in self.healthy if each.name > last]
+            chosen = min(later or self.healthy, key=attrgetter("name"))
+        self._turns[subject] = chosen.name
+        trim(self._turns)
+        return chosen
 
     def owner(self, now: float, key: bytes) -> Item | None:
         """Return the peer that `pick` would choose for ``key``, without starting a trial."""
@@ -148,15 +175,6 @@ class Balancer(Generic[Item]):
             for endpoint, was_ejected in [(each, each.is_ejected) for each in ranked]:
                 if endpoint.is_connected and endpoint.is_ejected == was_ejected:
                     yield _chosen(endpoint, now())
-
-    def _pick_degraded(self, now: float, key: bytes | None, tried: Collection[Item]) -> Item | None:
-        if not (candidates := self._candidates(now, key, tried)):
-            return None
-        if key is not None:
-            return _chosen(_owner(candidates, key), now)
-        if not candidates[0].is_ejected:  # Ejected peers have no turns.
-            candidates[1:] = [each for each in candidates[1:] if not each.is_failing]
-        return _chosen(min(candidates, key=_LOAD), now)
 
     def _candidates(self, now: float, key: bytes | None, tried: Collection[Item]) -> list[Item]:
         """Return the peers that are equally eligible for a call, in round-robin order."""
@@ -196,6 +214,7 @@ class Balancer(Generic[Item]):
         was_unhealthy, endpoint.is_unhealthy = endpoint.is_unhealthy, not is_healthy
         endpoint.is_responsive = is_responsive
         if is_healthy and was_unhealthy:
+            endpoint.suspicion.clear()
             self._restore(endpoint)
         elif not is_healthy and not endpoint.is_ejected:
             endpoint.is_ejected = True
@@ -225,6 +244,12 @@ class Balancer(Generic[Item]):
             self._ejected.remove(endpoint)
             self.healthy.append(endpoint)
         self._on_restored(endpoint)
+
+
+def trim(table: dict[Any, Any]) -> None:
+    """Forget the oldest entries beyond `REMEMBERED_MAX`."""
+    while len(table) > REMEMBERED_MAX:
+        del table[next(iter(table))]
 
 
 def _chosen(endpoint: Item, now: float) -> Item:

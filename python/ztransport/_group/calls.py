@@ -141,7 +141,11 @@ class Call:
         """Record a failed attempt at a request, and add its peer and subject to the error."""
         if peer is not None:
             peer._name(error, self.subject, self.timeout)
-        verdicts.report(self.pool, replica, error)
+        self.ended(replica, error)
+
+    def ended(self, replica: Replica, error: BaseException | None, is_stream: bool = False) -> None:
+        """Report the end of an attempt, as for `verdicts.report`."""
+        verdicts.report(self.pool, replica, error, self.subject, "", is_stream)
 
     def retries(self, replica: Replica, error: Error) -> bool:
         """Decide whether another attempt follows a failed one. If not, ``error`` is final."""
@@ -235,7 +239,8 @@ class StreamCall(Call):
         chosen = await super().next_replica()
         if self.key is not None or self.tried or chosen.is_ejected:
             return chosen
-        return min([chosen, *self.pool.balancer.healthy], key=_streams)
+        fewest = min([chosen, *self.pool.balancer.healthy], key=_streams)
+        return self.pool.balancer.unless_failing(fewest, self.subject, load=_streams)
 
 
 def _streams(replica: Replica) -> int:
@@ -291,17 +296,16 @@ def abandon(pool: Pool, replica: Replica, waiter: Waiter | None, cause: BaseExce
     """End an attempt at a request whose task was cancelled."""
     if waiter is not None:
         waiter.cancel()
-        report_deadline(pool, replica, cause)
+        report_cancellation(pool, replica, cause)
         # Probe the peer: if callers only ever cancel, no timeout would reveal that it is frozen.
         pool.probe(replica)
 
 
-def report_deadline(pool: Pool, replica: Replica, cause: BaseException) -> None:
-    """Count a cancellation as a timeout at ``replica`` if a Trio cancel scope has expired."""
+def report_cancellation(pool: Pool, replica: Replica, cause: BaseException) -> None:
+    """Report a cancelled attempt, as a timeout if a Trio cancel scope has expired."""
     if getattr(cause, "source", None) == "deadline":  # `trio.Cancelled` has it since Trio 0.31.
-        verdicts.report(
-            pool, replica, DeadlineExceeded("no answer before the deadline of a cancel scope")
-        )
+        cause = DeadlineExceeded("no answer before the deadline of a cancel scope")
+    verdicts.report(pool, replica, cause)
 
 
 async def open_stream(
@@ -320,9 +324,12 @@ async def open_stream(
     pool.budget.calls += pool.is_grpc
     replica: Replica
 
+    def on_end(error: BaseException | None) -> None:
+        call.ended(replica, error, is_stream=True)
+
     async def next_peer(error: Error) -> Peer:
         nonlocal replica
-        verdicts.report(pool, replica, error)
+        call.ended(replica, error)
         call.renew(deadline)
         if not call.retries(replica, error):
             raise error
@@ -343,14 +350,15 @@ async def open_stream(
                 stream._call_timeout, stream._next_peer = deadline - pool.now(), next_peer
             await stream._enter(may_yield=False)
         except Error as error:
-            verdicts.report(pool, replica, error)
+            call.ended(replica, error)
             if not call.retries(replica, error):
                 raise
         except BaseException as cause:
-            report_deadline(pool, replica, cause)
+            report_cancellation(pool, replica, cause)
             raise
         else:
             verdicts.queued(pool, replica)
+            stream._on_end = on_end
             return stream
 
 
@@ -378,5 +386,5 @@ async def ask(
         raise
     finally:
         replica.running -= 1
-    verdicts.report(pool, replica, None)
+    call.ended(replica, None)
     return reply

@@ -180,7 +180,7 @@ class Group:
             pool.resume()
         pool.budget.calls += 1
         now = pool.now()
-        replica = pool.balancer.pick(now, key)
+        replica = pool.balancer.pick(now, key, (), subject)
         pool.running += 1
         try:
             while True:
@@ -217,7 +217,7 @@ class Group:
                     raise
                 else:
                     if replica.failures or pool.is_grpc:
-                        verdicts.report(pool, replica, None)
+                        verdicts.report(pool, replica, None, subject)
                     return reply
                 finally:
                     replica.running -= 1

@@ -7,7 +7,8 @@ import re
 from typing import TYPE_CHECKING, Final, Literal
 
 from ztransport._core.health import CHECK, NOT_SERVING
-from ztransport._errors import Closed, ConnectionLost, Error, Rejected
+from ztransport._errors import Closed, ConnectionLost, DeadlineExceeded, Error, Rejected
+from ztransport._group.balancer import FAILURES_MAX
 from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
@@ -29,8 +30,8 @@ CHECK_SECONDS: Final = 1.0
 """The time between two checks."""
 
 DOWN_SHARE: Final = 0.25
-"""The share of the usual waits for a server that a failed check has ejected. Until its recovery is
-noticed, the others carry its load.
+"""The share of the usual waits after a failed check. Until the next one, either the others carry
+the server's load, or it may fail its calls.
 """
 
 REPLY_SECONDS: Final = 3.0
@@ -44,15 +45,8 @@ FIRST_REPLY_SECONDS: Final = 0.5
 ANSWER_SECONDS: Final = 1.0
 """For this long after a server has answered a call, a refusal only shows that its proxy is full."""
 
-REFUSALS_MIN: Final = 5
-"""How many calls in a row must be refused to show that a server accepts none."""
-
 STALL_SECONDS: Final = 6.0
 """How long a server may send nothing while a check waits, before it counts as stalled."""
-
-STALL_SECONDS_MAX: Final = 60.0
-STALL_DECAY: Final = 0.99
-"""Long calls raise that time up to this maximum. Each check that ends lowers it by this factor."""
 
 LOST_SECONDS: Final = 10.0
 LOST_SECONDS_DOWN: Final = 0.7
@@ -66,10 +60,9 @@ QUEUED_SECONDS: Final = 600.0
 
 _DEADLINE_EXCEEDED: Final = 4
 _RESOURCE_EXHAUSTED: Final = 8
-_INTERNAL: Final = 13
 _UNAVAILABLE: Final = 14
 
-_APPLICATION_STATUSES: Final = frozenset((3, 5, 6, 9, 10, 11, 15))
+APPLICATION_STATUSES: Final = frozenset((3, 5, 6, 9, 10, 11, 15))
 """The statuses that gRPC's libraries never generate, such as ``NOT_FOUND``. A proxy may send any
 other without reaching its server.
 """
@@ -93,7 +86,7 @@ class Check:
         self._ended = Notifier(node.engine)
         self._waiter: Waiter | None = None
 
-    async def run(self, metadata: Metadata | None) -> None:
+    async def run(self, metadata: Metadata | None, before: Health | None) -> None:
         """Make the call. A server that lacks the health service or refuses the check is serving."""
         try:
             if self.is_outstanding:
@@ -103,6 +96,8 @@ class Check:
         except Error as error:
             if self.is_outstanding and self.peer._takes_calls:
                 self.found = "unavailable" if is_unavailable(error) else "serving"
+                if before == "not serving" and status_of(error) == _RESOURCE_EXHAUSTED:
+                    self.found = before  # The check has not reached the health service.
         finally:
             self.is_outstanding, self._waiter = False, None
             self._ended.notify()
@@ -142,17 +137,15 @@ class Activity:
         self.answered_at = self._streamed_at = self._check_began_at = -math.inf
         self._waiting_since = -math.inf
         """The start of the outstanding check, or of the first of those that it has replaced."""
-        self._refused = self._refused_in_a_row = 0
-        self._refused_at = -math.inf
-        self.refuses_all_calls = False
-        """Whether all calls between two refused checks were refused too. A server that is stopping
-        still answers old calls, but unlike a full one, it accepts no new ones in their place.
-        """
-        self._counts_at_refusal: tuple[int, int] | None = None
-        """The accepted and the refused calls at the first of those checks; `None` once one passes.
-        """
+        self.refused = 0
+        """The calls that have ended as if a proxy had refused them."""
+        self._last_accepting = 0, 0, -math.inf
+        """The accepted calls, `refused` and the time, when a check last found more accepted."""
+        self.risks_calls = False
+        """Whether a call was abandoned, or a poll sent, since the last answer or ended check."""
+        self.calls_checked = 0
+        """The total of calls that were sent before the last check that has ended."""
         self._stream_messages = 0
-        self._stall_seconds = STALL_SECONDS
         self._lost_seconds = 0.0
 
     def count_stream_messages(self, now: float, count: int) -> None:
@@ -169,28 +162,13 @@ class Activity:
         return now - self.answered_at < ANSWER_SECONDS
 
     def is_only_full(self, now: float) -> bool:
-        """Whether a server whose check was refused still accepts and answers calls."""
-        return self.is_answering(now) and not self.refuses_all_calls
+        """Whether a server whose check was refused still accepts and answers calls.
 
-    def note_refusal(self, now: float) -> None:
-        """Count a call that has ended as if a proxy had refused it."""
-        if self._refused_at < self.answered_at:
-            self._refused_in_a_row = 0
-        self._refused_at = now
-        self._refused_in_a_row += 1
-        self._refused += 1
-
-    def seconds_until_check(self, now: float, running: int) -> float:
-        """Return the pause before the next check of a server that is in service.
-
-        A proxy that holds no calls, or refuses far more than it holds, has probably lost its
-        server. That is checked again as soon as its last answer is too old to excuse a refusal.
+        One that is stopping answers old calls too, but accepts no new ones in their place.
         """
-        in_a_row = self._refused_in_a_row if self._refused_at >= self.answered_at else 0
-        seems_full = in_a_row < REFUSALS_MIN * running
-        if self._counts_at_refusal is None or seems_full or not self.is_answering(now):
-            return CHECK_SECONDS
-        return min(CHECK_SECONDS, self.answered_at + ANSWER_SECONDS - now)
+        _, refused, since = self._last_accepting
+        is_stopping = self.answered_at > since and self.refused - refused >= FAILURES_MAX
+        return self.is_answering(now) and not is_stopping
 
     @property
     def loses_checks(self) -> bool:
@@ -199,13 +177,11 @@ class Activity:
 
     def while_unanswered(self, now: float, before: Health | None) -> Health:
         """Judge a server whose check waits on a live connection, given its last verdict."""
+        if before == "unavailable" and self.is_answering(self._waiting_since):
+            before = "serving"  # An answer has freed a slot for the check: the proxy was only full.
         if before is not None and before not in ("serving", "silent"):
             return before  # A proxy's acknowledgements are no sign that its server is back.
-        return "stalled" if self._quiet_seconds(now) > self._stall_seconds else "serving"
-
-    def was_only_busy(self, now: float) -> None:
-        """Allow for long calls, because a server that seemed frozen has answered one."""
-        self._stall_seconds = min(2 * self._quiet_seconds(now), STALL_SECONDS_MAX)
+        return "stalled" if self._quiet_seconds(now) > STALL_SECONDS else "serving"
 
     def check_began(self, now: float) -> None:
         """Note that a check was sent."""
@@ -213,20 +189,11 @@ class Activity:
         if not self._lost_seconds:
             self._waiting_since = now
 
-    def check_ended(self) -> None:
-        """Note that a check has had a reply or a refusal."""
-        self._stall_seconds = max(STALL_SECONDS, STALL_DECAY * self._stall_seconds)
-        self._lost_seconds = 0.0
-
-    def count_calls(self, sent: int, found: Health) -> None:
-        """Update `refuses_all_calls` at the end of a check, given the total of calls."""
-        if found != "unavailable":
-            self._counts_at_refusal, self.refuses_all_calls = None, False
-            return
-        accepted = sent - self._refused
-        if self._counts_at_refusal is None or accepted > self._counts_at_refusal[0]:
-            self._counts_at_refusal = accepted, self._refused
-        self.refuses_all_calls = self._refused - self._counts_at_refusal[1] >= REFUSALS_MIN
+    def check_ended(self, now: float, calls_before: int) -> None:
+        """Note that a check has had a reply or a refusal, given the total of calls before it."""
+        self._lost_seconds, self.risks_calls, self.calls_checked = 0.0, False, calls_before
+        if (accepted := calls_before - self.refused) > self._last_accepting[0]:
+            self._last_accepting = accepted, self.refused, now
 
     def gives_up_check(self, now: float, *, is_down: bool, has_calls: bool) -> bool:
         """Decide whether to replace the outstanding check."""
@@ -241,18 +208,18 @@ class Activity:
         return now - max(self._waiting_since, self.answered_at, self._streamed_at)
 
 
-def is_answer(error: Error) -> bool:
-    """Whether an error shows that the server's application has handled the call."""
-    return isinstance(error, Rejected) and error.code in _APPLICATION_STATUSES
+def status_of(error: BaseException | None) -> int | None:
+    """Return the status with which a server has ended a call, if it has sent one."""
+    return error.code if isinstance(error, Rejected) else None
 
 
-def is_server_error(error: Error) -> bool:
-    """Whether an error is about the server's state, so that another might have succeeded."""
-    is_own = isinstance(error, Rejected) and error.code in (_RESOURCE_EXHAUSTED, _INTERNAL)
-    return is_own or is_unavailable(error)
+def is_abandoned(error: BaseException) -> bool:
+    """Whether a call has timed out, here or at a proxy, or was cancelled."""
+    is_timeout = isinstance(error, DeadlineExceeded) or status_of(error) == _DEADLINE_EXCEEDED
+    return is_timeout or not isinstance(error, Error)
 
 
-def is_unavailable(error: Error) -> bool:
+def is_unavailable(error: BaseException) -> bool:
     """Whether an error may be that of a proxy that is full, or has given up on its server."""
     if isinstance(error, Rejected):
         return error.code in (_UNAVAILABLE, _DEADLINE_EXCEEDED)

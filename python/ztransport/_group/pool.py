@@ -102,9 +102,8 @@ class Pool:
         self.log: Log | None = node._log
         """The log for outages and ejections; `None` if the pool's owner logs them itself."""
         self.is_shared = False
-        """Whether the calls are those of other programs, as at the edge. Their failures then affect
-        no replica, because any client could cause them. The owner reports refused calls, and the
-        answers to streams.
+        """Whether the calls are those of other programs, as at the edge. Their failures then eject
+        no replica, because any client could cause them.
         """
         self.is_upstream_error: Callable[[Error], bool] = lambda _: False
         """Whether an error may be that of a server behind the peer, and so ejects nobody."""
@@ -152,7 +151,7 @@ class Pool:
                 if not self.is_closed:
                     restart = partial(self.keep_running, function, *arguments, is_joined=is_joined)
                     self.cancelled.append(restart)
-                    # Calls that were cancelled with this task must end first, and so not count.
+                    # Wait until the cancelled calls have ended, or they would restart this task.
                     asyncio.get_running_loop().call_later(POLL_SECONDS, self._resume_if_used)
                 raise
 
@@ -295,6 +294,12 @@ class Pool:
         self.disconnected(replica)
         raise self.unreachable(replica)
 
+    def log_ejection(self, replica: Replica, reason: str) -> None:
+        """Log that a replica has left the service."""
+        if self.log is not None:
+            with suppress(Exception):  # Log handlers are application code, and may raise.
+                self.log.ejected(self.name, replica.name, reason)
+
     def _log_restoration(self, replica: Replica) -> None:
         if self.log is not None and not replica.is_removed:
             with suppress(Exception):  # Log handlers are application code, and may raise.
@@ -326,6 +331,8 @@ class Pool:
         if (peer := replica.connection()) is None:
             return None
         replica.poll_streams(self.now())
+        if replica.is_down and replica.check is not None:
+            self._cancel_if_lost(replica, replica.check)
         if not peer._has_capacity:  # Long-lived streams would otherwise starve every check.
             self.widen(replica)
         elif replica.check is None or not replica.check.is_outstanding:
@@ -336,34 +343,35 @@ class Pool:
             return None
         found = await check.result(peer, seconds)
         if found == "serving" and check.is_outstanding:
-            found = self._judge_unanswered(replica, check)
+            replica.poll_streams(self.now())
+            self._cancel_if_lost(replica, check)
+            found = verdicts.while_unanswered(self, replica)
         if found in ("silent", "stalled") and peer._has_unread_input:
             return None  # A busy event loop has not reached the server's bytes yet.
         return found
 
-    def _judge_unanswered(self, replica: Replica, check: health.Check) -> health.Health:
-        """Judge a server whose check still waits, and cancel the check if it seems lost."""
-        replica.poll_streams(now := self.now())
+    def _cancel_if_lost(self, replica: Replica, check: health.Check) -> None:
         # A stream may be an idle watch, which must not delay the return of an ejected server.
         with_streams = not replica.is_unhealthy
         has_calls = replica.running > 0 or self._is_used(check.peer, with_streams=with_streams)
-        if replica.activity.gives_up_check(now, is_down=replica.is_down, has_calls=has_calls):
+        if replica.activity.gives_up_check(
+            self.now(), is_down=replica.is_down, has_calls=has_calls
+        ):
             check.cancel()
             verdicts.review_doubtful(self)
-        return replica.activity.while_unanswered(now, replica.health)
 
     async def _run_check(
         self, replica: Replica, check: health.Check, metadata: Metadata | None
     ) -> None:
+        calls_before = replica.calls
         with self._checking(check.peer):
-            await check.run(metadata)
+            await check.run(metadata, replica.health)
         if replica.check is check:
             replica.check = None
         if check.found is None:
             return
         had_lost_checks = replica.activity.loses_checks
-        replica.activity.check_ended()
-        replica.activity.count_calls(replica.calls, check.found)
+        replica.activity.check_ended(self.now(), calls_before)
         # A proxy may fail the check only at its own timeout, when nobody waits for the result.
         if replica.is_connected and check.peer._takes_calls:
             verdicts.checked(self, replica, check.found)
@@ -382,6 +390,7 @@ class Pool:
         """Check a gRPC server's health periodically, for as long as ``peer`` is its connection."""
         await self.sleep(health.CHECK_SECONDS)
         while replica.peer is peer and replica.is_connected:
+            found = None
             if replica.check is not None and self.node._is_draining:
                 replica.check.cancel()  # The drain would wait for it as for a running call.
             else:
@@ -390,10 +399,9 @@ class Pool:
                 found = await self._check(replica, share * health.REPLY_SECONDS)
                 if found is not None and replica.peer is peer:
                     verdicts.checked(self, replica, found)
-            if replica.is_down:
-                await self.sleep(health.DOWN_SHARE * health.CHECK_SECONDS)
-            else:
-                await self.sleep(replica.activity.seconds_until_check(self.now(), replica.running))
+            is_excused = found == "unavailable" and replica.health == "serving"
+            share = health.DOWN_SHARE if replica.is_down or is_excused else 1
+            await self.sleep(share * health.CHECK_SECONDS)
 
     def widen(self, replica: Replica) -> None:
         """Dial a further connection to a replica in the background; signal `changed` once up."""

@@ -62,6 +62,12 @@ class Replica(Endpoint):
         """Whether a failed check has ejected the server, as opposed to an unanswered one."""
         return self.is_unhealthy and self.health in ("unavailable", "not serving")
 
+    @property
+    def load(self) -> int:
+        """The running calls or the open streams, whichever are more; the edge's may be both."""
+        peer = self.peer
+        return max(self.running, peer._streams_open if peer and peer._takes_calls else 0)
+
     def connection(self) -> Peer | None:
         """Return the connection for the next call."""
         if self.spares and self.peer is not None and not self.peer._has_capacity:

@@ -14,7 +14,7 @@ from ztransport._core.sending import pause_if_due
 from ztransport._errors import DeadlineExceeded, Error, WouldBlock
 from ztransport._group import verdicts
 from ztransport._group.broadcast import at_replica
-from ztransport._group.calls import report_deadline
+from ztransport._group.calls import report_cancellation
 
 if TYPE_CHECKING:
     from ztransport._group.calls import Call
@@ -146,7 +146,7 @@ async def _send(
     except BaseException as cause:
         # A busy sender is also cancelled where it only yields, which is no fault of the peer.
         if call.key is not None and pool.now() - began >= CREDIT_WAIT_SECONDS:
-            report_deadline(pool, replica, cause)
+            report_cancellation(pool, replica, cause)
         raise
     finally:
         replica.running -= 1

@@ -5,7 +5,6 @@ Groups, publishers and the edge only report here, and then read the verdict from
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import (
@@ -19,6 +18,7 @@ from ztransport._errors import (
     ShuttingDown,
 )
 from ztransport._group import health
+from ztransport._group.balancer import FAILURES_MAX, trim
 from ztransport._group.replica import Replica, described
 
 if TYPE_CHECKING:
@@ -28,37 +28,71 @@ PEER_FAILURES: Final = (ConnectionLost, DeadlineExceeded, HandlerFailure, Overlo
 """Errors that count against a peer's health. Any other error is blamed on the call, not the peer.
 """
 
+_REJECTIONS: Final = health.APPLICATION_STATUSES | {7, 16}
+"""The statuses that are usually the call's fault, including the two that deny access."""
 
-def _succeeded(pool: Pool, replica: Replica) -> None:
-    """Update a replica's health after it has answered a call."""
-    if replica.failures:
-        pool.balancer.succeeded(replica)
-    if replica.health in health.DOUBTFUL:
-        _end_doubt(pool, replica)
-    replica.activity.answered_at, replica.is_failing = pool.now(), False
+SUSPICION_MAX: Final = 4
+"""Limit of `Replica.suspicion`, so that a few successes end it."""
 
 
-def _end_doubt(pool: Pool, replica: Replica) -> None:
-    is_stalled = replica.health == "stalled"
-    if is_stalled and replica.is_unhealthy:
-        replica.activity.was_only_busy(pool.now())
-    # A server that is in service stays unavailable. Otherwise a proxy that refuses all checks
-    # would make it flap with the traffic.
-    if is_stalled or (replica.is_unhealthy and not replica.activity.refuses_all_calls):
-        checked(pool, replica, "serving")
+def report(
+    pool: Pool,
+    replica: Replica,
+    error: BaseException | None,
+    subject: str = "",
+    caller: object = "",
+    is_stream: bool = False,
+) -> None:
+    """Record the end of a call: a reply (`None`), an `Error`, or any other exception if cancelled.
 
-
-def report(pool: Pool, replica: Replica, error: Error | None) -> None:
-    """Update a replica's counters and health at the end of a call; `None` is a reply."""
+    ``caller`` is a client of the edge. A stream may fail after hours of work, so it ejects nobody.
+    """
     if error is None:
-        _succeeded(pool, replica)
+        answered(pool, replica)
+        if replica.failures and not is_stream:
+            pool.balancer.succeeded(replica)
+        if replica.suspicion:
+            _lower_suspicion(replica, subject, caller)
         return
-    if pool.is_grpc and not pool.is_shared:
-        replica.is_failing |= health.is_server_error(error)
-        if health.is_unavailable(error):
-            replica.activity.note_refusal(pool.now())
-        elif health.is_answer(error):
-            _succeeded(pool, replica)
+    if health.status_of(error) in health.APPLICATION_STATUSES:
+        answered(pool, replica)
+    replica.activity.refused += health.is_unavailable(error)
+    replica.activity.risks_calls |= health.is_abandoned(error)
+    if isinstance(error, Error) and subject and (pool.is_grpc or is_stream):
+        _raise_suspicion(pool, replica, error, subject, caller)
+    if isinstance(error, Error) and not is_stream:
+        _count_error(pool, replica, error)
+
+
+def answered(pool: Pool, replica: Replica) -> None:
+    """Record a call's result or first message, which show that a server has accepted the call."""
+    if replica.health == "stalled":  # An unavailable server may only be finishing its old calls.
+        checked(pool, replica, "serving")
+    replica.activity.answered_at, replica.activity.risks_calls = pool.now(), False
+
+
+def _raise_suspicion(pool: Pool, replica: Replica, error: Error, subject: str, who: object) -> None:
+    suspicion, weight = replica.suspicion, 0.0
+    if health.status_of(error) in _REJECTIONS and not pool.is_shared:
+        # Rejections count only in a long run, while another server accepts such calls.
+        is_outlier = any(subject not in each.suspicion for each in pool.balancer.healthy)
+        weight = (1 if is_outlier else -1) / FAILURES_MAX
+    elif (subject, who) not in suspicion:
+        # The fault may be one caller's, so it takes a second caller to steer all. If each had to
+        # find out for itself, a broken server would get all occasional callers.
+        suspicion[subject, who] = weight = 1
+    suspicion[subject] = min(max(suspicion.get(subject, 0) + weight, 0), SUSPICION_MAX)
+    trim(suspicion)
+
+
+def _lower_suspicion(replica: Replica, subject: str, caller: object) -> None:
+    level = replica.suspicion.pop(subject, 0)
+    # A caller's recovery ends it, or one caller could raise it again and again.
+    if not replica.suspicion.pop((subject, caller), 0) and level > 1:
+        replica.suspicion[subject] = level - 1
+
+
+def _count_error(pool: Pool, replica: Replica, error: Error) -> None:
     if isinstance(error, Rejected) and not error.retry_safe:
         # A rejection comes from the application, so the peer works.
         pool.balancer.succeeded(replica)
@@ -112,13 +146,22 @@ def count_failure(pool: Pool, replica: Replica, error: Error) -> None:
     if pool.balancer.failed(replica, pool.now(), is_timeout=is_timeout):
         replica.ejections += 1
         pool.probe(replica)
-        _log_ejection(pool, replica, described(error))
+        pool.log_ejection(replica, described(error))
 
 
-def _log_ejection(pool: Pool, replica: Replica, reason: str) -> None:
-    if pool.log is not None:
-        with suppress(Exception):  # Log handlers are application code, and may raise.
-            pool.log.ejected(pool.name, replica.name, reason)
+def while_unanswered(pool: Pool, replica: Replica) -> health.Health:
+    """Judge a server whose check waits on a live connection.
+
+    Our own calls may occupy its workers. They explain the wait until one ends unanswered, or they
+    pile up, as those with a key do. Streams that are older than a passed check explain nothing.
+    """
+    activity, load = replica.activity, replica.load
+    has_calls = replica.running or (load and replica.calls > activity.calls_checked)
+    least = min((each.load for each in pool.balancer.healthy), default=load)
+    is_busy = has_calls and not activity.risks_calls and load <= 2 * least + FAILURES_MAX
+    if is_busy and replica.health == "serving":
+        return "serving"
+    return activity.while_unanswered(pool.now(), replica.health)
 
 
 def checked(pool: Pool, replica: Replica, found: health.Health) -> None:
@@ -162,4 +205,4 @@ def _apply_health(pool: Pool, replica: Replica, *, is_healthy: bool, is_new: boo
     if is_new and not is_healthy:
         error = ConnectFailed(f"its health check finds it {replica.health}")
         replica.note_error(error)
-        _log_ejection(pool, replica, error.cause)
+        pool.log_ejection(replica, error.cause)

@@ -18,7 +18,8 @@ from ztransport._errors import (
     Rejected,
 )
 from ztransport._group import calls as group
-from ztransport._group.health import is_answer, is_unavailable
+from ztransport._group import verdicts
+from ztransport._group.health import status_of
 from ztransport._ztransport import GRPC_RETRIES_MAX
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Route
@@ -87,6 +88,7 @@ class Attempts(group.Call):
         self.chosen: Replica | None = None
         """The upstream selected for the first attempt; `None` once that attempt has started."""
         self._upstreams, self._call, self._count = upstreams, call, 0
+        self._caller = call.caller.name or id(call.peer)  # Anonymous ones count by connection.
 
     async def next_replica(self) -> Replica:
         """Choose an upstream that can take the call now. Raises `Rejected`."""
@@ -114,6 +116,8 @@ class Attempts(group.Call):
         self._call.details["upstream"] = replica.name
         if self._call.stream is not None:
             self._upstreams.load.assign(self._call, replica)
+            # Polls ignore load, so only an ejection keeps them from a frozen gateway.
+            replica.activity.risks_calls |= self.subject in zeebe.WORKER_CALLS
         return replica
 
     def _first_choice(self) -> Replica | None:
@@ -122,10 +126,9 @@ class Attempts(group.Call):
         least_busy = balancer.pick(0.0, None)
         if least_busy is None or len(balancer.healthy) <= 1:
             return least_busy
-        load = self._upstreams.load
-        if load.may_divert(call, least_busy):
-            return least_busy
-        return load.next_in_turn(call.method, balancer.healthy)
+        if not self._upstreams.load.counts(call):
+            return balancer.next_in_turn(call.method)
+        return balancer.unless_failing(least_busy, call.method, self._caller)
 
     def _is_last_resort(self, replica: Replica, full: tuple[Replica, ...]) -> bool:
         """Whether to use an upstream that fails its health check, for lack of a healthy one."""
@@ -151,6 +154,12 @@ class Attempts(group.Call):
             for each in self.pool.replicas.values()
             if each not in refusing
         )
+
+    def ended(self, replica: Replica, error: BaseException | None, is_stream: bool = False) -> None:
+        """Report the end of an attempt, with its caller."""
+        if error and status_of(error) in _BROKER_REJECTIONS and self.subject in ZEEBE_METHODS:
+            error = None
+        verdicts.report(self.pool, replica, error, self.subject, self._caller, is_stream)
 
     def retries(self, replica: Replica, error: Error) -> bool:
         """Whether to retry a failed call: only if it was not processed, and attempts remain."""
@@ -206,26 +215,14 @@ class UpstreamRoute(Route[Attempts]):
         choice.pool.budget.calls += 1
         while True:
             try:
-                reply = await group.ask(choice, replica, call.payload, metadata, relay)
+                return await group.ask(choice, replica, call.payload, metadata, relay)
             except Error as error:
                 if not choice.retries(replica, error):
                     raise
-            else:
-                self._upstreams.load.succeeded(call)
-                return reply
             replica = await choice.next_replica()
 
     def status(self, call: Call, error: Error) -> Error:
         """Return an upstream's status unchanged, and choose one for any other error."""
-        if is_answer(error):
-            self._upstreams.answered(call)
-        elif is_unavailable(error):
-            self._upstreams.refused(call)
-        is_rejection = isinstance(error, Rejected) and error.code in _BROKER_REJECTIONS
-        if is_rejection and call.method in ZEEBE_METHODS:
-            self._upstreams.load.succeeded(call)
-        else:
-            self._upstreams.load.failed(call)
         if isinstance(error, Rejected) and error.retry != "unknown":
             return error
         is_late = call.deadline is not None and trio.current_time() >= call.deadline

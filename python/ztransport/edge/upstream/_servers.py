@@ -51,17 +51,12 @@ class Upstreams:
         self.load = StreamLoad()
 
     def answered(self, call: Call) -> None:
-        """Record a call's first message or its result, which show that its upstream accepts calls.
+        """Record a call's first message, which shows that its upstream accepts calls.
 
         Other messages do not: a server that is full of streams, or is stopping, sends them too.
         """
         if replica := self.pool.replicas.get(str(call.details["upstream"])):
-            verdicts.report(self.pool, replica, None)
-
-    def refused(self, call: Call) -> None:
-        """Count a call that has ended as if a proxy had refused it."""
-        if replica := self.pool.replicas.get(str(call.details["upstream"])):
-            replica.activity.note_refusal(self.pool.now())
+            verdicts.answered(self.pool, replica)
 
     def problems(self, name: str) -> dict[str, str]:
         """Return for each address of an upstream why it is down, or ``""`` if it is up."""

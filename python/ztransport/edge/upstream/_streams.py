@@ -54,8 +54,6 @@ class StreamForwarder(Forwarder[Attempts]):
             load.remove(call)
             if onward is not None:
                 onward.close()
-        self._upstreams.answered(call)
-        load.succeeded(call)
         load.classify(call.method, is_unary=client.sent_count == onward.sent_count == 1)
         return b""
 
