@@ -250,6 +250,7 @@ async def test_a_providers_error_page_stops_the_start_only_without_another_login
     [
         ({"x5c": None}, "x5c"),
         ({"kty": "RSA"}, "lacks 'n'"),
+        ({"x": JWK["x"] + "="}, "without padding"),
         ({"alg": "ES384"}, "--token-algorithm"),
         ({"key_ops": ["sign"]}, "verify"),
     ],

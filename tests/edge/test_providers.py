@@ -220,3 +220,11 @@ async def test_the_issuer_timeout_option_bounds_requests_to_the_identity_provide
         await authentication.check()
     assert "timed out (see --issuer-timeout)" in caplog.text
     assert authentication._authenticators[0]._provider._timeout == 0.01
+
+
+async def test_an_issuer_needs_to_be_a_url_only_for_discovery(tmp_path):
+    tokens = Tokens("shop", "api", jwks_url=publish(tmp_path / "keys", KEY))
+    proven = await tokens.authenticate(bearer({"iss": "shop", "aud": "api", "sub": "ada"}))
+    assert proven.caller.name == "ada"
+    with pytest.raises(zt.ConfigurationError, match="no https"):
+        Tokens("shop", "api")

@@ -110,7 +110,8 @@ class Provider:
         self._known = _KeyCache({}, -math.inf, None)
         self._fetching = trio.CapacityLimiter(1)
         check_given("issuer", issuer)
-        self._check_url(issuer)
+        if jwks_url is None or "://" in issuer:  # RFC 7519 allows any name, but discovery does not.
+            self._check_url(issuer)
         if jwks_url is not None:
             check_given("jwks_url", jwks_url)
             if not jwks_url.startswith(FILE):
@@ -325,7 +326,8 @@ def _signing_key(jwk: Any, algorithms: Sequence[JWSAlgModel]) -> Key | str | Non
     except KeyError as error:
         return f"lacks {error}"
     except (JoseError, ValueError, TypeError, AttributeError) as error:
-        return f"is not a valid JWK ({error})"
+        reason = str(error) or "its numbers must be base64url without padding"
+        return f"is not a valid JWK ({reason})"
     for algorithm in algorithms:
         with suppress(JoseError):
             algorithm.check_key(key)
