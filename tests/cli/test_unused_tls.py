@@ -32,6 +32,8 @@ def settings_of(command, words):
         ("broker", "trust=ca crl=list allowed_identity=a", ""),
         ("broker", "trust=ca profile=strict", ""),
         ("broker", "client_private_key=k require_alpn=0", "--no-require-alpn --client-private-key"),
+        ("broker", "client_private_key=k client_auth=required", ""),
+        ("broker", "client_private_key=k client_auth=required trust=ca", "--client-private-key"),
         ("broker", "accept=plaintext client_auth=optional", "--client-auth --private-key"),
         ("gateway", "trust=ca client_private_key=k verify_hostname=0 require_alpn=0", ""),
         ("gateway", "crl=list", "--crl"),

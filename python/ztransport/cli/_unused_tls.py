@@ -49,13 +49,16 @@ def _unused(settings: Settings) -> Iterator[tuple[tuple[str, ...], str]]:
     yield ("require_alpn",), _because(outbound or has_http2)
     has_own = any(f"upstream_{name}" in given for name in _UPSTREAM_FILES)
     own = "upstreams get only --upstream-certificate-chain" if has_own else ""
-    yield _CLIENT_CERTIFICATE, _because(outbound or own)
+    replaced = "--upstream-trust verifies the upstreams" if "upstream_trust" in given else ""
+    verifies_nobody = _because(outbound or replaced, unverified)
+    if verifies_nobody or "chain" not in settings["trust"]:  # "chain" includes the client's chain.
+        yield _CLIENT_CERTIFICATE, _because(outbound or own)
     yield ("crl", "close_at_expiry"), _because(outbound, unverified)
     if listens and unverified and not outbound and not _is_set(settings, "client_auth"):
         yield ("crl",), f" on clients{_because(unverified)}"
     if settings["profile"] != "strict":  # That profile does not start without the option.
-        replaced = "--upstream-trust verifies the upstreams" if "upstream_trust" in given else ""
-        yield ("trust",), _because(outbound or replaced, unverified)
+        # The node still finds its own CA there, to warn before that expires.
+        yield ("trust",), verifies_nobody and f" on peers{verifies_nobody}"
     if "token_endpoint" not in given:
         yield ("private_key", "cipher_suite", "group"), _because(inbound, outbound)
 
