@@ -161,7 +161,7 @@ def test_the_broker_is_compared_with_nats_server_by_cpu_time_and_by_rate() -> No
     ]
 
 
-@pytest.mark.parametrize("work", [SPACED, GATEWAY_SPACED])
+@pytest.mark.parametrize("work", [SPACED, "pubsub-spaced", GATEWAY_SPACED])
 def test_spaced_messages_are_compared_only_by_cpu_time(work: str) -> None:
     found = samples({Cell("zt-trio", work): [100], Cell("nats", work): [200]})
     (row,) = squeezed(tables.ratios(found)).splitlines()[2:]
@@ -207,7 +207,8 @@ def test_the_pages_say_what_a_record_without_matching_receivers_and_waiting_hand
 
 
 def test_a_checkout_without_pubsub_is_left_out_of_only_the_workloads_that_need_it(tmp_path) -> None:
-    assert [one for one in ALL_WORKS if plan.predates(tmp_path, one)] == [GATEWAY, GATEWAY_SPACED]
+    too_new = [one for one in ALL_WORKS if plan.predates(tmp_path, one)]
+    assert too_new == ["pubsub-spaced", GATEWAY, GATEWAY_SPACED]
     assert not plan.predates(ROOT, GATEWAY)
 
 
@@ -231,6 +232,7 @@ def test_nats_server_has_one_core_and_receives_joined_writes() -> None:
     with open_stage(others=ROOT / ENVIRONMENT) as stage, stage.opened([cell], 1) as measure:
         (server,) = psutil.Process(stage._server(cell).pid).children()
         assert os.sched_getaffinity(server.pid) == {stage.server_core}
+        assert stage._server(Cell("nats", GATEWAY)) is not stage._server(cell)
         measure(cell, 0.1)
         counters = server.io_counters()
     # The server forwards in full TLS records. A record for each message would add a seventh.

@@ -107,6 +107,14 @@ def test_a_whole_record_has_the_section_only_if_it_measured_this_load(tmp_path):
     assert _published.wakeups(SAMPLES) in added
 
 
+def test_a_record_of_only_brokers_gives_only_their_section_with_its_origin(tmp_path):
+    ours, theirs = (SAMPLES[Cell(name, "wake")] for name in ("zt-trio", "picows"))
+    found = {Cell("zt-trio", "pubsub-spaced"): ours, Cell("nats", "pubsub-spaced"): theirs}
+    ((_, text),) = update_docs.sections(write_record(tmp_path, found, is_whole=False))
+    assert re.search(r"confirmed messages 1 ms apart +\| NATS JetStream +\| +1\.5", text)
+    assert "Measured at commit" in text
+
+
 def test_a_record_that_lacks_a_rival_is_not_published(tmp_path):
     samples = {cell: found for cell, found in SAMPLES.items() if cell.contender != "picows"}
     with pytest.raises(SystemExit, match=r"lacks .*picows"):

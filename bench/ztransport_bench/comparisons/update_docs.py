@@ -27,7 +27,7 @@ from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import grpc_scene, main_sweep, sweep_of
 from ztransport_bench.comparisons import _answers, _publishable, _results, readme
 from ztransport_bench.comparisons.contenders import _published, tables
-from ztransport_bench.comparisons.contenders.protocol import WAKING
+from ztransport_bench.comparisons.contenders.protocol import FANOUT, PUBLISHING, WAKING
 from ztransport_bench.comparisons.membership import table as membership_table
 from ztransport_bench.comparisons.sim import overview as sim_overview
 from ztransport_bench.comparisons.zeebe import table as zeebe_table
@@ -141,12 +141,26 @@ def _wakeups(record: Path, found: records.Record) -> list[tuple[Path, str]]:
     """Build the section on one request for each wake-up, if the record has that load."""
     if not any(cell["work"] in WAKING for cell in found["cells"]):
         return []
-    parts = [_published.wakeups(tables.samples_of(found)), _origin_of_contenders(record, found)]
-    return [(COMPARISONS, _paragraphs("wakeups", record, parts))]
+    table = _published.wakeups(tables.samples_of(found))
+    return [(COMPARISONS, _part_of_contenders("wakeups", record, found, table))]
 
 
-def _is_only_wakeups(found: records.Record) -> bool:
-    return all(cell["work"] in WAKING for cell in found["cells"])
+def _brokers(record: Path, found: records.Record) -> list[tuple[Path, str]]:
+    """Build the section on brokers, if the record has their loads."""
+    if not any(cell["work"] in PUBLISHING for cell in found["cells"]):
+        return []
+    table = _published.brokers(tables.samples_of(found))
+    return [(COMPARISONS, _part_of_contenders("brokers", record, found, table))]
+
+
+def _part_of_contenders(name: str, record: Path, found: records.Record, table: str) -> str:
+    """Mark a section. A whole record's origin stands only once, below its ratios."""
+    origin = _origin_of_contenders(record, found) if _is_partial(found) else ""
+    return _paragraphs(name, record, [table, origin])
+
+
+def _is_partial(found: records.Record) -> bool:
+    return all(cell["work"] in (*WAKING, *PUBLISHING, FANOUT) for cell in found["cells"])
 
 
 def _guided_cells(found: records.Record) -> list[dict[str, Any]]:
@@ -180,8 +194,8 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
         return [_stored_table(record, found, name) for name in found["tables"]]
     origin = f"Measured {readme.machine(found)}."
     match found["kind"]:
-        case "contenders" if _is_only_wakeups(found):
-            return _wakeups(record, found)
+        case "contenders" if _is_partial(found):
+            return _brokers(record, found) + _wakeups(record, found)
         case "contenders":
             chart = [f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})", ""]
             caption, samples = readme.rates_without_polling(found), tables.samples_of(found)
@@ -190,7 +204,7 @@ def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[P
                 (COMPARISONS, _marked("contenders", record, [*chart, caption])),
                 (COMPARISONS, speeds(record)),
                 (COMPARISONS, ratios(record)),
-                (COMPARISONS, _marked("brokers", record, [_published.brokers(samples)])),
+                *_brokers(record, found),
                 (COMPARISONS, _marked("handlers", record, [_published.handlers(samples)])),
                 *_wakeups(record, found),
             ]
@@ -343,7 +357,7 @@ def _publish(record: Path) -> None:
     if record.suffix == ".json":
         for page, written in sections(record):
             _write(page, written)
-        if (found := records.read(record))["kind"] == "contenders" and not _is_only_wakeups(found):
+        if (found := records.read(record))["kind"] == "contenders" and not _is_partial(found):
             from ztransport_bench.comparisons.contenders import figure
 
             figure.draw(found, CONTENDERS_CHART)

@@ -44,11 +44,12 @@ BROKERS = {
     (works.LONE, CROSS): "one message at a time",
     (works.LONE, SLEEP): 'one message at a time, `idle="sleep"`',
     (works.SPACED, CROSS): "messages 1 ms apart",
+    (works._CONFIRMED_SPACED, CROSS): "confirmed messages 1 ms apart",
     (works.GATEWAY, CROSS): "bursts of confirmed messages, through a gateway",
     (works.GATEWAY_SPACED, CROSS): "messages 1 ms apart, through a gateway",
     (works.FANOUT, CROSS): "fan-out to 500 subscribers",
 }
-ON_JETSTREAM = (works.CONFIRMED, *works.THROUGH_GATEWAY)
+ON_JETSTREAM = (works.CONFIRMED, *works._WITH_PUBSUB)
 HANDLERS = {
     works.MANY_ASYNC: "`async def` that never waits",
     works.MANY_CONTEXT: "`async def` that sets a context variable",

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -22,10 +21,10 @@ import uvloop
 from ztransport_bench.comparisons.contenders import awaiting
 from ztransport_bench.comparisons.contenders.frames import Tally
 from ztransport_bench.comparisons.contenders.protocol import (
+    _WITH_PUBSUB,
     CONFIRMED,
     EVERY_WORK,
     PUBLISHING,
-    THROUGH_GATEWAY,
     Config,
     Sample,
     free_port,
@@ -129,9 +128,10 @@ async def _together(jobs: list[Job]) -> None:
 
 async def _drive_publishing(config: Config) -> Sample:
     """Publish through core NATS, or with confirmations through JetStream in memory."""
-    subject, subscriber = f"topic{time.monotonic_ns()}", _Subscriber()
+    # Each message carries its subject, so a long one would cost the server more.
+    subject, subscriber = "topic", _Subscriber()
     async with await _connect(config) as outgoing, await _connect(config) as incoming:
-        if config.work in (CONFIRMED, *THROUGH_GATEWAY):
+        if config.work in (CONFIRMED, *_WITH_PUBSUB):
             await _subscribe_to_stream(incoming.jetstream(timeout=TIMEOUT_S), subject, subscriber)
             publish = partial(outgoing.jetstream(timeout=TIMEOUT_S).publish, subject)
         else:

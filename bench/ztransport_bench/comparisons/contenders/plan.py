@@ -128,7 +128,7 @@ def earlier(cell: Cell, checkout: int) -> Cell:
 
 def predates(checkout: Path, work: str) -> bool:
     """Whether a `--before` checkout is too old for a workload."""
-    return work in works.THROUGH_GATEWAY and not (checkout / "python/ztransport/pubsub.py").exists()
+    return work in works._WITH_PUBSUB and not (checkout / "python/ztransport/pubsub.py").exists()
 
 
 def is_usual(cell: Cell) -> bool:

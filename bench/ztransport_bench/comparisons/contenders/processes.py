@@ -192,10 +192,12 @@ class Stage:
         return self._ports[server]
 
     def _server(self, cell: Cell, upstream_port: int = 0) -> Role:
-        # Workloads share a server unless they give it other `Config.cores`, or need its database,
-        # whose socket would be one more for the others to poll. At the low rate of `WAKING`, the
-        # timers that other workloads leave behind would distort the CPU time.
-        work = next((kind[0] for kind in (PUBLISHING, WAITING, WAKING) if cell.work in kind), PING)
+        # Workloads share a server unless they need its database, whose socket would be one more for
+        # the others to poll. At the low rate of `WAKING`, the timers that other workloads leave
+        # behind would distort the CPU time. A broker serves only one workload, because the garbage
+        # collector of nats-server would scan the messages that JetStream has kept of another.
+        shared = next((kind[0] for kind in (WAITING, WAKING) if cell.work in kind), PING)
+        work = cell.work if cell.work in PUBLISHING else shared
         key = replace(cell, work=work)
         if key not in self._servers:
             config = replace(self._config(cell), port=upstream_port, work=work)

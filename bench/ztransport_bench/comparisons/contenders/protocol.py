@@ -55,10 +55,13 @@ STREAMED = "publish-streamed"
 CONFIRMED = "publish-confirmed"
 LONE = "publish-lone"
 SPACED = "publish-spaced"
+_CONFIRMED_SPACED = "pubsub-spaced"
 GATEWAY = "pubsub-gateway"
 GATEWAY_SPACED = "pubsub-gateway-spaced"
 THROUGH_GATEWAY = (GATEWAY, GATEWAY_SPACED)
-PUBLISHING = (STREAMED, CONFIRMED, LONE, SPACED, *THROUGH_GATEWAY)
+_WITH_PUBSUB = (_CONFIRMED_SPACED, *THROUGH_GATEWAY)
+_WITH_PAUSES = (SPACED, _CONFIRMED_SPACED, GATEWAY_SPACED)
+PUBLISHING = (STREAMED, CONFIRMED, LONE, SPACED, *_WITH_PUBSUB)
 
 SUBSCRIBERS = 500
 SETTLE_S_MAX = 5.0
@@ -114,6 +117,7 @@ ALL_WORKS = WORKS | {
     CONFIRMED: Work(128, callers=64, window_s=LONG_WINDOW_S),
     LONE: Work(128, callers=1),
     SPACED: Work(128, callers=1),
+    _CONFIRMED_SPACED: Work(128, callers=1),
     GATEWAY: Work(128, callers=64, window_s=LONG_WINDOW_S),
     GATEWAY_SPACED: Work(128, callers=1),
     SPREAD: Work(128, callers=256, window_s=LONG_WINDOW_S),

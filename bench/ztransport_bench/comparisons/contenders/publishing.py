@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from ztransport_bench.comparisons.contenders.protocol import (
+    _WITH_PAUSES,
     EVERY_WORK,
-    GATEWAY_SPACED,
     LONE,
-    SPACED,
+    STREAMED,
     Config,
     Sample,
     measure_calls,
@@ -20,6 +20,11 @@ from ztransport_bench.comparisons.windows import repeat
 BURST = 2_048
 """The messages that are published before the publisher waits for the subscriber to have them all.
 Core NATS would drop messages if its subscriber fell behind without a bound.
+"""
+
+_WARM_UP_BURSTS = 64
+"""The heap of nats-server grows during about 30 bursts on a stream, and its page faults would count
+as the cost of messages. A warm-up by time would end too soon, because its client is slow.
 """
 
 PAUSE_S = 0.001
@@ -52,7 +57,10 @@ async def measure_publishing(
 
     if config.work == LONE:
         return await measure_calls(config, partial(repeat, lone))
-    if config.work in (SPACED, GATEWAY_SPACED):
+    if config.work in _WITH_PAUSES:
         return await measure_calls(config, partial(repeat, spaced))
     jobs: list[Job] = [partial(receive, BURST), *[publisher] * work.callers]
+    if config.work == STREAMED:
+        for _ in range(_WARM_UP_BURSTS):
+            await together(jobs)
     return await measure_calls(config, partial(repeat, partial(together, jobs)), BURST)

@@ -141,10 +141,11 @@ def _comparisons_with_nats() -> Iterator[Comparison]:
             ("broker, lone messages", works.LONE, CROSS),
             ('broker, lone messages, `idle="sleep"`', works.LONE, SLEEP),
             ("broker, lone messages 1 ms apart", works.SPACED, CROSS),
+            ("broker, confirmed messages 1 ms apart", works._CONFIRMED_SPACED, CROSS),
             ("`pubsub` through a gateway", works.GATEWAY, CROSS),
             ("through a gateway, lone messages 1 ms apart", works.GATEWAY_SPACED, CROSS),
         ):
-            if figure is rounds.rate and work in (works.SPACED, works.GATEWAY_SPACED):
+            if figure is rounds.rate and work in works._WITH_PAUSES:
                 continue  # The pause sets their rate.
             cell = Cell(TRIO, work, placement=placement)
             yield Comparison(title, cell, base, [Cell(NATS, work)], figure)

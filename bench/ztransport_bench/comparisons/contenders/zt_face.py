@@ -20,6 +20,7 @@ from ztransport_bench.comparisons import windows
 from ztransport_bench.comparisons.contenders import _waking, waiting
 from ztransport_bench.comparisons.contenders.frames import Tally
 from ztransport_bench.comparisons.contenders.protocol import (
+    _WITH_PUBSUB,
     ALL_WORKS,
     CALLS,
     CONFIRMED,
@@ -33,7 +34,6 @@ from ztransport_bench.comparisons.contenders.protocol import (
     PUBLISHING,
     SPREAD,
     SUBSCRIBERS,
-    THROUGH_GATEWAY,
     WAITING,
     WAKING,
     Config,
@@ -200,7 +200,7 @@ async def _drive(loop: Face, config: Config) -> Sample:
         if config.work == FANOUT:
             return await _drive_fanout(config, node, address)
         if config.work in PUBLISHING:
-            drive = _drive_pubsub if config.work in THROUGH_GATEWAY else _drive_publishing
+            drive = _drive_pubsub if config.work in _WITH_PUBSUB else _drive_publishing
             return await drive(loop, config, node, address)
         if config.work == SPREAD:
             return await _drive_spread(loop, config, node, address)
