@@ -3,6 +3,7 @@
 import pytest
 
 from ztransport._broker.lanes.paths import Paths
+from ztransport._group.balancer import Endpoint
 
 
 def compare(paths, began, **seconds):
@@ -55,3 +56,12 @@ def test_a_timeout_on_the_preferred_path_gives_the_others_a_chance():
 def test_a_gateway_that_has_left_the_group_is_forgotten():
     compare(paths := Paths(), 0, a=0.001, b=None)
     assert not compare(paths, 1, a=0.001)
+
+
+def test_a_path_stays_good_if_its_gateway_is_ejected_for_another_broker():
+    paths, gateway = Paths(), Endpoint("a")
+    assert not paths.has_good([gateway])
+    gateway.is_connected = gateway.is_ejected = True
+    assert paths.has_good([gateway])
+    paths.avoided[gateway] = 0
+    assert not paths.has_good([gateway])

@@ -69,6 +69,10 @@ class Paths:
         if replica not in self.avoided:
             self.avoided.clear()
 
+    def has_good(self, replicas: Collection[Replica]) -> bool:
+        """Whether any path is good. Its gateway may be ejected for the path to another broker."""
+        return any(one.is_connected and one not in self.avoided for one in replicas)
+
     def seconds_behind(self, replica: Replica, active_at: float) -> float:
         """Return for how long the broker has answered elsewhere since a path was last active."""
         return self._best_ended - max(self.avoided.get(replica, math.inf), active_at)
