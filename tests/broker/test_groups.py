@@ -63,6 +63,8 @@ async def test_a_broker_that_refuses_messages_ejects_no_gateway(state):
 async def test_a_broker_that_does_not_reply_ejects_no_gateway(monkeypatch):
     monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
     async with served(Topics()) as (broker, _, group):
+        for _ in range(2):  # The short timeout must not pass while the lane opens.
+            await publish(group, "jobs", b"")
         replies = []
         broker.node.handle("publish", lambda message: replies.append(message.defer()))
         with pytest.raises(zt.DeadlineExceeded):

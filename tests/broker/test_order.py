@@ -96,3 +96,22 @@ async def test_no_message_is_reordered_or_queued_twice(seed, gateways, clients, 
     for queue, client in itertools.product(queues, range(clients)):
         own = [one for one in queue if one in confirmed and one.startswith(b"%d" % client)]
         assert own == sorted(own)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hops", [0, 1, 2])
+async def test_large_and_small_messages_keep_their_order(hops):
+    async def send():
+        number, size = next(sizes)
+        offsets[number] = await publish(peer, "t", bytes(size))
+
+    sizes, offsets = enumerate([1 << 20, 65_537, 65_536, 100_000, 1] * 20), [None] * 100
+    async with AsyncExitStack() as stack:
+        server = await stack.enter_async_context(roles.broker())
+        for _ in range(hops):
+            server = await stack.enter_async_context(roles.gateway(server.node.address))
+        peer = await stack.enter_async_context(roles.client(server.node.address))
+        async with trio.open_nursery() as nursery:
+            for _ in offsets:
+                nursery.start_soon(send)
+    assert offsets == list(range(100))
