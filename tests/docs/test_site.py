@@ -39,6 +39,9 @@ def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
     pages = tmp_path.glob("reference/api/*.html")
     assert not [one.name for one in pages if "<blockquote" in one.read_text(encoding="utf-8")]
     assert f"ztransport {zt.__version__}</title>" in page
+    # An indented example without `::` before it becomes a quote, with joined lines.
+    api = [*tmp_path.glob("reference/api/*.html"), tmp_path / "reference/benchmark.html"]
+    assert [one.name for one in api if "<blockquote" in one.read_text(encoding="utf-8")] == []
     assert 'id="threat-model"' in (tmp_path / "security.html").read_text(encoding="utf-8")
     assert 'href="upgrading.html' in (tmp_path / "changelog.html").read_text(encoding="utf-8")
 

@@ -1,19 +1,13 @@
-"""The table of refused connections in docs/reference/tls.md, with each side's expected error.
-
-``python -m tests.support.refusal_rows`` prints it.
-"""
+"""Each kind of refused connection, with each side's expected error."""
 
 from __future__ import annotations
 
 import ssl
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import ztransport as zt
 from tests.support import refusals as r
-from tests.support.backends import BACKENDS
 from tests.support.refusals import Certificates, Row
 
 DIALER, LISTENER = "dialer", "listener"
@@ -148,8 +142,3 @@ def timeouts(made: Certificates) -> Iterator[Row]:
     yield Row(name, LISTENER, kind, kind, r.behind_paused_relay, own, {"tls": made.config()})
     name, plain = "HELLO timeout", {"tls": None, "limits": r.SHORT_TIMEOUTS}
     yield Row(name, LISTENER, kind, kind, r.behind_paused_relay, plain, {"tls": None})
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder:
-        print(r.table(BACKENDS[0], rows(Certificates(Path(folder)))))

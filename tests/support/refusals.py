@@ -335,15 +335,3 @@ class Certificates:
             trust=(self.authority.certificate_pem,),
             profile="zeebe",
         )
-
-
-def table(backend: Backend, rows: list[Row]) -> str:
-    """Provoke each kind of refused connection, and return the table for docs/reference/tls.md."""
-    errors: dict[str, dict[str, None]] = {}
-    for row in rows:
-        dialer, listener = row.meet(backend, row)
-        views = (dialer, listener) if row.decides == "dialer" else (listener, dialer)
-        ours = (str(view) for view in views if view.error is not None)
-        errors.setdefault(row.name, {}).update(dict.fromkeys(ours))
-    lines = [f"| {fault} | {', '.join(names)} |" for fault, names in errors.items()]
-    return "\n".join(["| Fault | Error |", "|---|---|", *lines])

@@ -1,4 +1,4 @@
-"""The documented table of refused TLS connections matches what both sides observe."""
+"""Both sides of a refused TLS connection get the error of its cause."""
 
 from __future__ import annotations
 
@@ -9,10 +9,9 @@ from contextlib import contextmanager
 import pytest
 
 import ztransport as zt
-from tests.support import tree
 from tests.support.backends import BACKENDS, Backend, every_backend
 from tests.support.refusal_rows import rows
-from tests.support.refusals import Certificates, Row, View, refused_peers, table
+from tests.support.refusals import Certificates, Row, View, refused_peers
 from ztransport._log import Log
 
 
@@ -65,13 +64,6 @@ def test_a_name_mismatch_error_lists_the_expected_and_presented_names(
     assert error is not None
     assert "elsewhere.example" in error.cause
     assert "127.0.0.1" in error.cause
-
-
-@pytest.mark.slow
-def test_the_documented_table_of_refused_connections_equals_the_observed_errors(
-    certificates: Certificates,
-) -> None:
-    assert table(BACKENDS[0], rows(certificates)) in tree.text_of("docs/reference/tls.md")
 
 
 def test_repeated_refused_connections_are_logged_once_and_then_as_a_count() -> None:
