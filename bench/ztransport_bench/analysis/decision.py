@@ -7,7 +7,6 @@ variant carries. `_trials` judges what was measured. From that, `_points` answer
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NoReturn, TypeVar
@@ -16,9 +15,9 @@ from ztransport_bench.analysis import _capacity, _choice, _points, _reasons, _tr
 from ztransport_bench.analysis._capacity import Capacity
 from ztransport_bench.analysis._choice import Choice as Choice
 from ztransport_bench.analysis._points import Point as Point
-from ztransport_bench.analysis._reasons import MEETS, MISSES, UNSURE, Reason
+from ztransport_bench.analysis._reasons import MEETS, MISSES, Reason
 from ztransport_bench.analysis._trials import Trials as Trials
-from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.analysis.sweep import CLUSTER_LARGE, Sweep, main_sweep, sweep_of
 from ztransport_bench.plan.variants import TWINS
 
@@ -133,29 +132,66 @@ def _stating(sweep: Sweep, rate: float) -> Sweep:
 
 def _by_capacity(sweep: Sweep, trials: Mapping[str, Trials]) -> Decision:
     """Recommend the cheapest of the variants that carry the most."""
-    baseline = trials.get(sweep._baseline)
-    tested = [name for name in trials if trials[name].steps]
-    tested = tested or [name for name in trials if trials[name].short]
-    capacity = {name: _capacity.of(sweep, trials[name], baseline) for name in tested}
-    names = sweep.candidates(tested)
-    ruled_out = _capacity.ruled_out(sweep, {name: trials[name] for name in names})
-    able = [name for name in names if name not in ruled_out]
-    most = max((capacity[name].rate or 0 for name in names), default=0)
+    capacity = _capacities(sweep, trials)
+    candidates = sweep.candidates(list(capacity))
+    ruled_out = _capacity.ruled_out(sweep, {name: trials[name] for name in candidates})
+    able = [name for name in candidates if name not in ruled_out]
+
+    # Costs are compared at a rate that at least one candidate carries.
+    most = max((capacity[name].rate or 0 for name in candidates), default=0)
     sweep = _stating(sweep, min(most, _stated_rate(sweep)))
     choice = _choice.choose(sweep, able)
-    # Even if no short window passed, sustained load may find a rate.
-    checked = names if sweep.has_targets else _choice.choose(sweep, able or names).best[:1]
-    # Every target gets its first check before any gets a second.
-    due = sorted(checked, key=lambda name: len(trials[name].sustained))
-    to_check = [(name, rate) for name in due if (rate := _capacity.next_check(trials[name]))]
-    findings = {}
-    if baseline and sweep._is_searched:
-        rivals = (name for name in tested if capacity[name].share and name != sweep._baseline)
-        findings = {name: _capacity.finding(trials[name], baseline) for name in rivals}
+
+    checked = _needing_sustained_load(sweep, candidates, choice)
     evidence = Evidence(
-        sweep, trials, choice, able, findings=findings, checked=checked, to_check=to_check
+        sweep,
+        trials,
+        choice,
+        able,
+        findings=_capacity_findings(sweep, trials, capacity),
+        checked=checked,
+        to_check=_next_sustained_loads(trials, checked),
     )
     return _after_sustained_load(evidence, {**ruled_out, **choice.losers}, capacity)
+
+
+def _capacities(sweep: Sweep, trials: Mapping[str, Trials]) -> dict[str, Capacity]:
+    tested = [name for name in trials if trials[name].steps]
+    if not tested:  # The run has a list of rates instead of a staircase.
+        tested = [name for name in trials if trials[name].short]
+    baseline = trials.get(sweep._baseline)
+    return {name: _capacity.of(sweep, trials[name], baseline) for name in tested}
+
+
+def _capacity_findings(
+    sweep: Sweep, trials: Mapping[str, Trials], capacity: Mapping[str, Capacity]
+) -> dict[str, str]:
+    """Compare each staircase with the baseline's."""
+    baseline = trials.get(sweep._baseline)
+    if baseline is None or not sweep._is_searched:
+        return {}
+    findings = {}
+    for name, own in capacity.items():
+        if own.share and name != sweep._baseline:
+            findings[name] = _capacity.finding(trials[name], baseline)
+    return findings
+
+
+def _needing_sustained_load(sweep: Sweep, candidates: list[str], choice: Choice) -> Sequence[str]:
+    if sweep.has_targets:  # They share no handler, so none stands for another.
+        return candidates
+    if not choice.best:  # No short window passed, but sustained load may still find a rate.
+        choice = _choice.choose(sweep, candidates)
+    return choice.best[:1]
+
+
+def _next_sustained_loads(
+    trials: Mapping[str, Trials], names: Sequence[str]
+) -> list[tuple[str, float]]:
+    """List the loads that are due. Every target gets its first before any gets a second."""
+    in_turn = sorted(names, key=lambda name: len(trials[name].sustained))
+    rates = {name: _capacity.next_check(trials[name]) for name in in_turn}
+    return [(name, rate) for name, rate in rates.items() if rate]
 
 
 def _after_sustained_load(
@@ -163,15 +199,20 @@ def _after_sustained_load(
 ) -> Decision:
     """Keep the choice of the short windows, unless sustained load has refuted them."""
     sweep, trials = evidence.sweep, evidence.trials
-    candidates = sweep.candidates(list(trials))
-    refuted = {name: reason for name in candidates if (reason := trials[name].refutation)}
-    ruled_out, unsure = ruled_out | refuted, {}
-    best = [name for name in evidence.choice.best if name not in refuted]
+    refuted = _refuted(sweep, trials)
     proven = [name for name in evidence.checked if trials[name].sustained_rate]
-    if refuted and not proven and not sweep.has_targets:  # all variants share the handler's pauses
+    best = [name for name in evidence.choice.best if name not in refuted]
+    ruled_out = ruled_out | refuted
+    unsure = {}
+    if refuted and not proven and not sweep.has_targets:
+        # All variants share the handler's pauses, so one that tied is no way out.
+        best = []
         untested = [name for name in evidence.able if name not in ruled_out]
-        best, unsure = [], dict.fromkeys(untested, Reason(_reasons.UNCHECKED))
-    best = [name for name in best or proven if sweep.has_targets or sweep.is_encrypted(name)]
+        unsure = dict.fromkeys(untested, Reason(_reasons.UNCHECKED))
+    if not best:
+        best = proven
+    if not sweep.has_targets:
+        best = [name for name in best if sweep.is_encrypted(name)]
     for name in best:
         ruled_out.pop(name, None)
     rate = trials[best[0]].sustained_rate if best else None
@@ -180,32 +221,81 @@ def _after_sustained_load(
     )
 
 
+def _refuted(sweep: Sweep, trials: Mapping[str, Trials]) -> dict[str, Reason]:
+    reasons = {}
+    for name in sweep.candidates(list(trials)):
+        if reason := trials[name].refutation:
+            reasons[name] = reason
+    return reasons
+
+
 def _at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
     """Recommend the cheapest of the variants that carry a rate."""
-    sweep = replace(_stating(sweep, rate), budget_s=sweep.budget_s if rate else None)
-    scenes = sweep.rates
-    if not summary.manifest["complete"]:  # none must win by being first in an interrupted round
-        scenes = [scene for scene in scenes if all(map(scene.of, {*sweep.variants} - {*TWINS}))]
-    rates = [scene.rate or 0 for scene in scenes]
+    sweep = _stating(sweep, rate)
+    if not rate:  # A closed loop has no latency to judge.
+        sweep = replace(sweep, budget_s=None)
+    scenes = _comparable_rates(summary, sweep)
     trials = _trials_of(summary, replace(sweep, rates=scenes))
     points = _points.at_rate(summary, sweep, trials, rate)
-    statuses = {name: point.judged(sweep.budget_s) for name, point in points.items()}
+
     candidates = [point for point in points.values() if point.is_encrypted or sweep.has_targets]
-    reasons: dict[str, dict[str, Reason]] = {MEETS: {}, MISSES: {}, UNSURE: {}}
-    for point in candidates:
-        reasons[statuses[point.variant]][point.variant] = _points.reason(point, sweep.budget_s)
-    able = list(reasons[MEETS])
+    able, failed, unsure = _by_status(candidates, sweep.budget_s)
     choice = _choice.choose(sweep, able)
-    is_offered = bool(rates) and rates[0] <= rate <= rates[-1]
-    evidence = replace(
-        Evidence(sweep, trials, choice, able, rate, is_offered, points, statuses),
+
+    is_offered = _is_offered(scenes, rate)
+    to_check = _to_check(sweep, points) if is_offered else ()
+    evidence = Evidence(
+        sweep,
+        trials,
+        choice,
+        able,
+        rate,
+        is_offered,
+        points,
+        statuses={name: point.judged(sweep.budget_s) for name, point in points.items()},
         large=_at_large_size(summary, sweep, able),
         shortfall=_shortfall(sweep, candidates, rate),
-        to_check=[(name, rate) for name in _to_check(sweep, points) if is_offered],
+        to_check=[(name, rate) for name in to_check],
     )
-    proven = (trials[name].sustained_rate for name in choice.best if points[name].unbroken)
-    ruled_out, unsure = _Frozen({**reasons[MISSES], **choice.losers}), _Frozen(reasons[UNSURE])
-    return Decision(choice.best, ruled_out, unsure, _Frozen(), next(proven, None), evidence)
+    ruled_out = _Frozen({**failed, **choice.losers})
+    proven_rate = _proven_rate(evidence)
+    return Decision(choice.best, ruled_out, _Frozen(unsure), _Frozen(), proven_rate, evidence)
+
+
+def _comparable_rates(summary: Summary, sweep: Sweep) -> list[Scene]:
+    """Leave out an interrupted round, so that no variant wins by being first in it."""
+    if summary.manifest["complete"]:
+        return sweep.rates
+    names = [name for name in sweep.variants if name not in TWINS]
+    return [scene for scene in sweep.rates if all(map(scene.of, names))]
+
+
+def _is_offered(scenes: Sequence[Scene], rate: float) -> bool:
+    rates = [scene.rate or 0 for scene in scenes]
+    return bool(rates) and rates[0] <= rate <= rates[-1]
+
+
+def _by_status(
+    points: Sequence[Point], budget_s: float | None
+) -> tuple[list[str], dict[str, Reason], dict[str, Reason]]:
+    """Divide the variants into those within the budget, over it, and inconclusive."""
+    able, failed, unsure = [], {}, {}
+    for point in points:
+        status = point.judged(budget_s)
+        if status == MEETS:
+            able.append(point.variant)
+        elif status == MISSES:
+            failed[point.variant] = _points.reason(point, budget_s)
+        else:
+            unsure[point.variant] = _points.reason(point, budget_s)
+    return able, failed, unsure
+
+
+def _proven_rate(evidence: Evidence) -> float | None:
+    for name in evidence.choice.best:
+        if evidence.points[name].unbroken:
+            return evidence.trials[name].sustained_rate
+    return None
 
 
 def judged(points: Sequence[Point], budget_s: float | None) -> dict[str, str]:
@@ -241,10 +331,18 @@ def _shortfall(sweep: Sweep, points: Sequence[Point], rate: float) -> tuple[str,
     # A staircase shows that less than the peak throughput fits the budget.
     if sweep._steps or not all(point.fault for point in points):
         return None
-    # An overloaded open loop may achieve more than a closed loop with few messages in flight.
+    most, best = 0.0, None
+    for point in points:
+        for costs in _under_every_load(sweep, point.variant):
+            if costs.throughput and costs.throughput.median >= most:
+                most, best = costs.throughput.median, point.variant
+    if best is None or most >= rate:
+        return None
+    is_peak = any(_points.is_exhausted(sweep, costs) for costs in _under_every_load(sweep, best))
+    return (best, most) if is_peak else None
+
+
+def _under_every_load(sweep: Sweep, variant: str) -> list[Costs]:
+    """An overloaded open loop may achieve more than a closed loop with few messages in flight."""
     scenes = filter(None, (sweep.closed, *sweep.rates))
-    rows = [costs for scene in scenes for point in points if (costs := scene.of(point.variant))]
-    reached = ((costs.throughput.median, costs.variant) for costs in rows if costs.throughput)
-    most, best = max(reached, default=(math.inf, ""))
-    is_known = any(_points.is_exhausted(sweep, costs) for costs in rows if costs.variant == best)
-    return (best, most) if is_known and most < rate else None
+    return [costs for scene in scenes if (costs := scene.of(variant))]
