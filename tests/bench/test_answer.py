@@ -322,8 +322,8 @@ def test_a_p99_whose_confidence_interval_spans_the_latency_budget_is_inconclusiv
         for name, cost, ms in (("tls", 4, 1 if block else 4), ("proxy-tls:nginx", 8, 2))
     ]
     sentence = of_windows(windows, p99_budget_s=0.003).recommendation
-    assert sentence.startswith("Use TLS at nginx.")
-    assert "was within 3.0 ms in windows of 1.0 s" in sentence
+    assert sentence.startswith("No recommendation: the cheapest encrypted variant is not shown")
+    assert "TLS at nginx (a cheaper variant may fit)" in sentence
     assert "Inconclusive for TLS in the process (p99 up to " in sentence
 
 

@@ -307,3 +307,41 @@ def test_the_cpu_time_of_an_echo_stays_a_geometric_mean_in_records_of_every_rele
 def test_the_cpu_time_of_a_users_workload_includes_its_rare_costly_messages():
     tls = summary_of(ONE_RATE, change=costly).scenes[0].of("tls")
     assert (tls.server_cpu_us.median, tls.added_server_cpu_us.median) == pytest.approx((124, 104))
+
+
+def stalling(blocks):
+    """Return a disturbed window of TLS for each of these blocks, at each rate."""
+    places = itertools.product(blocks, (1_000, 2_000))
+    return [measured("tls", block, rate, [30] * 20) | DISTURBED for block, rate in places]
+
+
+@pytest.mark.parametrize("blocks", [[0], range(6)])
+@pytest.mark.parametrize("rate", [1_000, None])
+def test_stalls_of_the_cheapest_variant_do_not_make_a_dearer_one_the_advice(blocks, rate):
+    decision = decide(summary_of({**ONE_RATE, 2_000: (1, 1, 2)}, *stalling(blocks)), rate)
+    assert (decision.recommended, {*decision.inconclusive}) == ((), {"tls", NGINX})
+    assert not decision.ruled_out
+    assert decision._evidence.to_check == [("tls", 1_000)]
+
+
+@pytest.mark.parametrize("rate", [1_000, None])
+def test_sustained_load_settles_what_stalls_left_open(rate):
+    summary = summary_of({**ONE_RATE, 2_000: (1, 1, 2)}, *stalling(range(6)), unbroken(1_000))
+    assert decide(summary, rate).recommended == ("tls",)
+
+
+def test_a_dearer_variant_is_the_advice_if_the_cheapest_clearly_misses_the_budget():
+    assert decide(summary_of({1_000: (1, 9, 2)})).recommended == (NGINX,)
+
+
+def test_a_dearer_variant_does_not_win_because_its_sustained_load_missed_the_pause():
+    summary = summary_of(ONE_RATE, unbroken(1_000, 900), unbroken(1_000, name=NGINX))
+    assert budget.recommendation(summary).startswith("No recommendation: the cheapest")
+
+
+@pytest.mark.parametrize("rates", [ONE_RATE, {500: (1, 1, 2), **ONE_RATE}])
+def test_a_failed_sustained_load_does_not_promote_an_untested_variant_that_tied(rates, monkeypatch):
+    monkeypatch.setitem(CPU_US, NGINX, CPU_US["tls"])
+    assert decide(summary_of(rates)).recommended == ("tls", NGINX)
+    decision = decide(summary_of(rates, unbroken(1_000, 900)))
+    assert (decision.recommended, decision.inconclusive[NGINX].cause) == ((), "no sustained load")

@@ -7,7 +7,7 @@ their core at the stated rate. TLS and mutual TLS in the process are one answer.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from ztransport_bench.analysis import _reasons, intervals
@@ -51,6 +51,19 @@ def choose(sweep: Sweep, able: Sequence[str]) -> Choice:
             losers[name] = _reasons.Reason(_reasons.MORE_CPU)
     findings = {name: _finding(decisive, name, best[0]) for name in cheapest}
     return Choice(tuple(best), losers, findings, has_verdict=True)
+
+
+def favourite(sweep: Sweep, names: Collection[str]) -> str | None:
+    """Return the cheapest variant. In a tie, that is the one which encrypts up to the process."""
+    best = choose(sweep, [name for name in sweep.variants if name in names]).best
+    return min(best, key=lambda name: name not in (st.TLS, st.MTLS), default=None)
+
+
+def is_open(sweep: Sweep, able: Sequence[str], doubtful: Collection[str]) -> bool:
+    """Whether a `doubtful` variant would win if it fits. Noise must then not promote another."""
+    if sweep.has_targets or not able:
+        return False
+    return favourite(sweep, [*able, *doubtful]) in doubtful
 
 
 def _has_verdict(scene: Scene) -> bool:

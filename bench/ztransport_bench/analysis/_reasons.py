@@ -20,6 +20,7 @@ MOSTLY_KEPT_UP, DISTURBED = "most windows kept up", "other programs disturbed it
 NO_RATE, LESS_CAPACITY = "no rate passed", "less capacity"
 MORE_CPU, EXPOSED = "more CPU time", "plaintext inner hop"
 UNCHECKED, NOT_OFFERED = "no sustained load", "rate not offered"
+RIVAL_UNSURE, CUT_SHORT = "a cheaper variant may fit", "sustained load too short"
 CAPACITY = "above its capacity"  # that rate
 
 

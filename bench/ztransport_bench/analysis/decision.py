@@ -7,7 +7,7 @@ variant carries. `_trials` judges what was measured. From that, `_points` answer
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NoReturn, TypeVar
 
@@ -15,7 +15,7 @@ from ztransport_bench.analysis import _capacity, _choice, _points, _reasons, _tr
 from ztransport_bench.analysis._capacity import Capacity
 from ztransport_bench.analysis._choice import Choice as Choice
 from ztransport_bench.analysis._points import Point as Point
-from ztransport_bench.analysis._reasons import MEETS, MISSES, Reason
+from ztransport_bench.analysis._reasons import MEETS, MISSES, UNSURE, Reason
 from ztransport_bench.analysis._trials import Trials as Trials
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.analysis.sweep import CLUSTER_LARGE, Sweep, main_sweep, sweep_of
@@ -143,6 +143,11 @@ def _by_capacity(sweep: Sweep, trials: Mapping[str, Trials]) -> Decision:
     choice = _choice.choose(sweep, able)
 
     checked = _needing_sustained_load(sweep, candidates, choice)
+    doubts, unsure = _without_rate_by_noise(ruled_out, trials), {}
+    if _choice.is_open(sweep, able, doubts):
+        checked = _choice.choose(sweep, list(doubts)).best[:1]
+        unsure = doubts | dict.fromkeys(able, Reason(_reasons.RIVAL_UNSURE))
+        choice = Choice()
     evidence = Evidence(
         sweep,
         trials,
@@ -152,7 +157,19 @@ def _by_capacity(sweep: Sweep, trials: Mapping[str, Trials]) -> Decision:
         checked=checked,
         to_check=_next_sustained_loads(trials, checked),
     )
-    return _after_sustained_load(evidence, {**ruled_out, **choice.losers}, capacity)
+    return _after_sustained_load(evidence, {**ruled_out, **choice.losers}, unsure, capacity)
+
+
+def _without_rate_by_noise(
+    ruled_out: Mapping[str, Reason], trials: Mapping[str, Trials]
+) -> dict[str, Reason]:
+    """Return the variants that passed no rate, although another run may pass their lowest."""
+    doubts = {}
+    for name, reason in ruled_out.items():
+        for lowest in trials[name].short[:1]:
+            if lowest.doubt and lowest.failure == reason:
+                doubts[name] = lowest.doubt
+    return doubts
 
 
 def _capacities(sweep: Sweep, trials: Mapping[str, Trials]) -> dict[str, Capacity]:
@@ -195,30 +212,36 @@ def _next_sustained_loads(
 
 
 def _after_sustained_load(
-    evidence: Evidence, ruled_out: dict[str, Reason], capacity: Mapping[str, Capacity]
+    evidence: Evidence,
+    ruled_out: dict[str, Reason],
+    unsure: dict[str, Reason],
+    capacity: Mapping[str, Capacity],
 ) -> Decision:
     """Keep the choice of the short windows, unless sustained load has refuted them."""
     sweep, trials = evidence.sweep, evidence.trials
     refuted = _refuted(sweep, trials)
     proven = [name for name in evidence.checked if trials[name].sustained_rate]
     best = [name for name in evidence.choice.best if name not in refuted]
-    ruled_out = ruled_out | refuted
-    unsure = {}
+    ruled_out = _without(ruled_out, unsure) | refuted
     if refuted and not proven and not sweep.has_targets:
         # All variants share the handler's pauses, so one that tied is no way out.
         best = []
         untested = [name for name in evidence.able if name not in ruled_out]
-        unsure = dict.fromkeys(untested, Reason(_reasons.UNCHECKED))
+        unsure = unsure | dict.fromkeys(untested, Reason(_reasons.UNCHECKED))
     if not best:
         best = proven
     if not sweep.has_targets:
         best = [name for name in best if sweep.is_encrypted(name)]
-    for name in best:
-        ruled_out.pop(name, None)
+    ruled_out = _without(ruled_out, best)
+    unsure = _without(unsure, [*best, *ruled_out])
     rate = trials[best[0]].sustained_rate if best else None
     return Decision(
         tuple(best), _Frozen(ruled_out), _Frozen(unsure), _Frozen(capacity), rate, evidence
     )
+
+
+def _without(reasons: Mapping[str, Reason], names: Collection[str]) -> dict[str, Reason]:
+    return {name: reason for name, reason in reasons.items() if name not in names}
 
 
 def _refuted(sweep: Sweep, trials: Mapping[str, Trials]) -> dict[str, Reason]:
@@ -240,10 +263,19 @@ def _at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
 
     candidates = [point for point in points.values() if point.is_encrypted or sweep.has_targets]
     able, failed, unsure = _by_status(candidates, sweep.budget_s)
+    statuses = {name: point.judged(sweep.budget_s) for name, point in points.items()}
+
+    noisy = _failed_by_noise([points[name] for name in failed], trials, rate)
+    # A pause that one sustained load met and another missed says nothing about the variants.
+    paused = [name for name in failed if points[name].unbroken and not points[name].fault]
+    if _choice.is_open(sweep, able, [*unsure, *noisy, *paused]):
+        unsure |= noisy | dict.fromkeys(able, Reason(_reasons.RIVAL_UNSURE))
+        statuses |= dict.fromkeys(noisy, UNSURE)
+        able, failed = [], _without(failed, noisy)
     choice = _choice.choose(sweep, able)
 
     is_offered = _is_offered(scenes, rate)
-    to_check = _to_check(sweep, points) if is_offered else ()
+    to_check = _to_check(sweep, points, noisy) if is_offered else ()
     evidence = Evidence(
         sweep,
         trials,
@@ -252,7 +284,7 @@ def _at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
         rate,
         is_offered,
         points,
-        statuses={name: point.judged(sweep.budget_s) for name, point in points.items()},
+        statuses,
         large=_at_large_size(summary, sweep, able),
         shortfall=_shortfall(sweep, candidates, rate),
         to_check=[(name, rate) for name in to_check],
@@ -291,6 +323,21 @@ def _by_status(
     return able, failed, unsure
 
 
+def _failed_by_noise(
+    failed: Sequence[Point], trials: Mapping[str, Trials], rate: float
+) -> dict[str, Reason]:
+    """Return the variants that failed only in disturbed short windows, or in a few of them."""
+    doubts = {}
+    for point in failed:
+        short = trials[point.variant].short
+        if point.unbroken or point.fault not in (None, _reasons.OVERLOADED) or not short:
+            continue
+        doubt = min(short, key=lambda trial: abs(trial.rate - rate)).doubt
+        if doubt and doubt.cause in (_reasons.DISTURBED, _reasons.MOSTLY_KEPT_UP):
+            doubts[point.variant] = doubt
+    return doubts
+
+
 def _proven_rate(evidence: Evidence) -> float | None:
     for name in evidence.choice.best:
         if evidence.points[name].unbroken:
@@ -304,7 +351,7 @@ def judged(points: Sequence[Point], budget_s: float | None) -> dict[str, str]:
     return {point.variant: point.judged(budget_s) for point in checked}
 
 
-def _to_check(sweep: Sweep, points: Mapping[str, Point]) -> Sequence[str]:
+def _to_check(sweep: Sweep, points: Mapping[str, Point], noisy: Collection[str]) -> Sequence[str]:
     """List each target, or else the most promising variant, unless it has had sustained load."""
     candidates = sweep.candidates(list(points))
     working = [name for name in candidates if points[name].fault != _reasons.FAILED]
@@ -314,7 +361,8 @@ def _to_check(sweep: Sweep, points: Mapping[str, Point]) -> Sequence[str]:
         return ()
     carrying = [name for name in working if not points[name].fault]
     hopeful = [name for name in working if points[name].judged(sweep.budget_s) != MISSES]
-    return _choice.choose(sweep, hopeful or carrying or working).best[:1]
+    best = _choice.favourite(sweep, [*hopeful, *noisy] or carrying or working)
+    return [best] if best else []
 
 
 def _at_large_size(summary: Summary, main: Sweep, able: Sequence[str]) -> Choice:

@@ -183,6 +183,8 @@ def _of_targets(evidence: Evidence, load: str) -> str:
 def _no_choice(evidence: Evidence, load: str) -> str:
     if not any(point.is_encrypted for point in evidence.points.values()):
         return "No recommendation: no encrypted variant was measured."
+    if _reasons.MEETS in map(evidence.statuses.get, evidence.sweep.candidates([*evidence.points])):
+        return f"No recommendation: the cheapest encrypted variant is not shown to carry {load}."
     if evidence.shortfall is None:
         return f"No encrypted variant is shown to carry {load}."
     best, most = evidence.shortfall
