@@ -42,6 +42,8 @@ class Point:
     unbroken: Tail | None = None
     _figures: tuple[float, ...] = ()
     """The figures of the `fault` or `doubt`."""
+    _short_p99_us: tuple[float, float] = (math.nan, math.nan)
+    """The p99 of the short windows alone, and the upper end of its interval."""
 
     @property
     def is_encrypted(self) -> bool:
@@ -89,6 +91,7 @@ def at_rate(
         if not (trials.short or sweep.throughput(name) or _trials.has_failed(summary, name, rate)):
             continue
         point = _by_short_windows(sweep, name, trials, rate)
+        point = replace(point, _short_p99_us=(point.p99_us, point.p99_high_us))
         point = _by_sustained_load(_by_staircase(sweep, point, trials, rate), trials, rate)
         if _trials.has_failed(summary, name, rate):
             point = _with_fault(point, Reason(FAILED))
@@ -177,6 +180,9 @@ def _by_sustained_load(point: Point, trials: Trials, rate: float) -> Point:
     """A failed load decides for all higher rates, and a passed one bounds the p99 of lower ones."""
     has_fault = any(trial.fault for trial in trials.short if trial.rate == rate)
     for load in trials.sustained:
+        if load.doubt and load.rate >= rate:
+            point = replace(point, unbroken=load.tail)
+            return point if point.fault else _with_doubt(point, load.doubt.cause)
         p99 = load.tail.p99_us or math.nan
         checked = _with_fault(replace(point, p99_high_us=p99, unbroken=load.tail), load.fault)
         if load.rate == rate or (load.failure and load.rate < rate):

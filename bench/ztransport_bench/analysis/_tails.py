@@ -45,6 +45,7 @@ class Tail:
     shed: int = 0
     server_cpu_us: float | None = None
     """The CPU time of the server's side for a message. Sustained load includes background work."""
+    _p999_us: float | None = None
     _unsent: int = 0
     """The `lost` requests that the load generator could not send."""
     _planned_s: float = 0.0
@@ -98,6 +99,7 @@ def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
         p99_interval=interval.scaled(p99 / interval.median) if interval and p99 else None,
         shed=refused,
         server_cpu_us=cpu_us / count if cpu_us else None,
+        _p999_us=histograms.percentile_us(whole, 0.999),
         _unsent=sum(window.get("errors", {}).get("Unsent", 0) for window in windows),
         _planned_s=sum(window.get("seconds_planned", 0) for window in windows),
     )

@@ -74,7 +74,9 @@ def of(summary: Summary, sweep: Sweep, variant: str) -> Trials:
             short.append(Trial(scene.rate, costs, costs.overall, failure, doubt))
         if tail := costs.unbroken:
             failure = broken or rejects or _loss(tail) or _lateness(sweep, tail)
-            sustained.append(Trial(scene.rate, costs, tail, failure))
+            proves_nothing = sweep.budget_s and tail._is_too_short and not failure
+            doubt = Reason(_reasons.CUT_SHORT) if proves_nothing else None
+            sustained.append(Trial(scene.rate, costs, tail, failure, doubt))
     steps = [step for step in sweep._steps if step.variant == variant]
     search = steps, _staircase.rate(steps), _staircase.limited_by(steps)
     refutation = _refutation(sweep, short, sustained[0]) if sustained else None
@@ -92,7 +94,7 @@ def _limit(short: Sequence[Trial]) -> tuple[float, Trial | None, Trial | None]:
 def _planned_rate(sustained: Sequence[Trial]) -> float | None:
     passed = None
     for load in sustained:
-        if load.failure:
+        if load.failure or load.doubt:
             break
         passed = load.rate
     return passed

@@ -13,6 +13,7 @@ from ztransport_bench.analysis import _staircase, _tails, histograms
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run, open_run
 from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.analysis.sweep import main_sweep
 
 __all__ = ["Runs", "load"]
 
@@ -31,7 +32,7 @@ class Runs(Mapping[str, Column]):
     message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`,
     `unbroken` (whether it is the sustained load that ends a run), `staircase` (whether it is a step
     of the search for capacity). A number that is not known, as a percentile of too few samples, is
-    NaN.
+    NaN. `run.windows` has the windows as they are stored.
     """
 
     def __init__(self, run: Run, summary: Summary, columns: Mapping[str, Column]) -> None:
@@ -56,6 +57,18 @@ class Runs(Mapping[str, Column]):
     def rows(self) -> int:
         """The number of rows, one for each measurement window."""
         return len(self._columns["block"])
+
+    @property
+    def rate(self) -> float | None:
+        """The offered rate at which the answer compares costs: your `--rate`, if you gave one."""
+        stated = main_sweep(self._summary).stated
+        return stated.rate if stated else None
+
+    @property
+    def p99_ms(self) -> float | None:
+        """The run's latency budget, `--p99`, in milliseconds."""
+        budget_s: float | None = self.run.manifest.get("p99_budget_s")
+        return budget_s and 1e3 * budget_s
 
     def where(self, **equal: object) -> Runs:
         """Select the rows with the given column values: `where(variant="tls", counts=True)`."""

@@ -190,6 +190,11 @@ class Costs:
         return self.rejected / max(1, self.offered)
 
     @property
+    def _judged_p99_us(self) -> Estimate | None:
+        """The p99 that reports show. Like a budget, it leaves no short window out."""
+        return self.overall.p99_interval if self.overall else None
+
+    @property
     def is_thin(self) -> bool:
         """Whether fewer than half of this variant's repetitions can be paired with the baseline."""
         return self.blocks_counted < BLOCK_SHARE_MIN * self.blocks

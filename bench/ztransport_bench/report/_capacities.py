@@ -93,12 +93,11 @@ def planning(decision: Decision, variant: str) -> Iterator[str]:
 def table(decision: Decision) -> Grid:
     """Tabulate each variant's capacity, all by the same test."""
     sweep = decision._evidence.sweep
-    budget = within(sweep).replace(" with", ",", 1)
-    headers = [f"{sweep.noun}/s{budget}", "highest passed", "next failed", "decided by"]
+    headers = [f"{sweep.noun}/s in short windows", "highest passed", "next failed", "decided by"]
     if sweep._is_searched:
-        headers = [f"capacity{budget}", "share (95 %)", f"{sweep.noun}/s", "limited by"]
+        headers = ["capacity in short windows", "share (95 %)", f"{sweep.noun}/s", "limited by"]
     elif sweep._steps:
-        headers = [f"capacity{budget}", f"{sweep.noun}/s, at least"]
+        headers = ["capacity in short windows", f"{sweep.noun}/s, at least"]
     return Grid(headers, [[words.way(name), *_row(decision, name)] for name in decision.capacity])
 
 
@@ -118,7 +117,10 @@ def _row(decision: Decision, variant: str) -> list[str]:
 
 def remark(sweep: Sweep) -> str:
     """Say how to read the `table`."""
-    return STAIRCASE if sweep._is_searched else LADDER
+    text = STAIRCASE if sweep._is_searched else LADDER
+    return (
+        f"{text} The budget was {words.duration(1e6 * sweep.budget_s)}." if sweep.budget_s else text
+    )
 
 
 def p99_by_rate(evidence: Evidence) -> Grid:

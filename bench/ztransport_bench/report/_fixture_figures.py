@@ -24,6 +24,7 @@ def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
     if scene.load == "open":
         figures |= {"rate": scene.rate, "cores": costs.cores, "overloaded": costs.is_overloaded}
         figures["state"] = costs.state
+        figures["overall_p99_us"] = costs.overall and costs.overall.p99_us
         figures |= {f"response_p{100 * p:g}_us": us for p, us in costs.response_us.items()}
     elif costs.throughput is not None:
         figures |= {"throughput": costs.throughput.median, "limited_by": costs.limited_by}
@@ -57,5 +58,5 @@ def _additions(costs: Costs) -> dict[str, Any]:
 
 
 def _unbroken(costs: Costs) -> dict[str, Any]:
-    names = ("seconds", "p99_us", "slowest_us", "lost") if costs.unbroken else ()
+    names = ("seconds", "p99_us", "slowest_us", "lost", "server_cpu_us") if costs.unbroken else ()
     return {f"unbroken_{name}": getattr(costs.unbroken, name) for name in names}

@@ -25,6 +25,8 @@ def text(summary: Summary, decision: Decision) -> str:
     """Format a decision as one paragraph."""
     evidence = decision._evidence
     sentences = [*(_of_capacity if evidence.rate is None else _of_rate)(decision)]
+    if summary.background_share:
+        sentences += _sustained_load.with_background(evidence)
     rows = evidence.sweep.stated.costs if evidence.sweep.stated else []
     if share := max((costs._rejected_share for costs in rows), default=0):
         sentences.append(f"Up to {words.percent(share)} of the replies were rejections.")
@@ -198,11 +200,17 @@ def _ruled_out(decision: Decision) -> Iterator[str]:
     lists = {"Inconclusive for": decision.inconclusive, "Ruled out:": decision.ruled_out}
     for opening, reasons in lists.items():
         named = [
-            f"{words.way(name)} ({words.reason(reason)})"
+            f"{words.way(name)} ({words.reason(reason)}){_source(decision._evidence, name, reason)}"
             for name, reason in reasons.items()
             if reason.cause not in SAID_ELSEWHERE
         ]
         yield from [f"{opening} {'; '.join(named)}."] if named else ()
+
+
+def _source(evidence: Evidence, variant: str, reason: _reasons.Reason) -> str:
+    """Mark a p99 that is not the one in the tables."""
+    is_sustained = any(load.failure == reason for load in evidence.trials[variant].sustained)
+    return " under sustained load" if is_sustained and reason.cause == _reasons.P99 else ""
 
 
 def _how_to_measure(summary: Summary, evidence: Evidence) -> Iterator[str]:

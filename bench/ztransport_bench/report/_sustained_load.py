@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from ztransport_bench.analysis import _reasons
 from ztransport_bench.analysis._tails import Tail
 from ztransport_bench.analysis.decision import Evidence
-from ztransport_bench.analysis.statistics import Costs, Scene
+from ztransport_bench.analysis.statistics import Scene
 from ztransport_bench.report import words
 
-MARK = "*"
+CUT = "Send a folder of files, which may repeat, or lower the rate."
 
 
 def observed(evidence: Evidence, variant: str) -> Iterator[str]:
@@ -25,6 +25,26 @@ def observed(evidence: Evidence, variant: str) -> Iterator[str]:
             outcome += words.duration(tail.slowest_us)
         opening = f"In {tail.seconds:.3g} s of sustained load at {load.rate:,.0f}/s"
         yield f"{opening}, {words.way(variant)} {outcome}."
+        if tail._is_cut:
+            planned = f"{tail._planned_s:.3g} s"
+            yield f"That load was shortened from {planned}: its messages must fit in memory."
+        if load.doubt:
+            yield f"It is too short to confirm a budget. {CUT}"
+
+
+def with_background(evidence: Evidence) -> Iterator[str]:
+    """State the CPU time that includes background work, for each variant that has one."""
+    figures = [
+        f"{words.duration(load.tail.server_cpu_us)} with {words.way(name)} at {load.rate:,.0f}/s"
+        for name, trials in evidence.trials.items()
+        for load in trials.sustained[:1]
+        if load.tail.server_cpu_us
+    ]
+    if figures:
+        yield (
+            f"Under sustained load, which includes the background work, the server CPU time for a "
+            f"{evidence.sweep.noun[:-1]} was {words.listed(figures)}."
+        )
 
 
 def _outcome(tail: Tail, failure: _reasons.Reason | None) -> str:
@@ -32,7 +52,9 @@ def _outcome(tail: Tail, failure: _reasons.Reason | None) -> str:
     if not tail.count:
         return "completed nothing"
     if tail.lost:
-        return f"left {tail.lost:,} unanswered, and had {p99} for the rest"
+        counts = {"unanswered": tail.lost - tail._unsent, "unsent": tail._unsent}
+        lost = words.listed([f"{count:,} {fate}" for fate, count in counts.items() if count])
+        return f"left {lost}, and had {p99} for the rest"
     if failure and failure.cause == _reasons.SHEDS:
         return f"shed {words.percent(*failure.figures)} of the load"
     return f"fell behind, with {p99}" if tail.is_overloaded else f"had {p99}"
@@ -54,15 +76,13 @@ def caveat(evidence: Evidence, variant: str) -> Iterator[str]:
         yield f"Earlier, its short windows had a p99 of {words.duration(nearest.tail.p99_us)}."
 
 
-def cell(costs: Costs) -> str:
-    """Format the p99 that a budget is judged by, with a mark if it is of sustained load."""
-    if costs.unbroken:
-        return f"{MARK}{words.duration(costs.unbroken.p99_us)}"
-    return words.supported_duration(costs.overall.p99_interval if costs.overall else None)
-
-
 def legend(scene: Scene | None) -> str:
-    """Explain the mark of `cell`; empty if these results have none."""
-    if scene is None or not any(costs.unbroken for costs in scene.costs):
+    """Set the p99 of sustained load apart from a table's; empty if these results have none."""
+    figures = [
+        f"{words.duration(costs.unbroken.p99_us)} with {words.way(costs.variant)}"
+        for costs in (scene.costs if scene else ())
+        if costs.unbroken
+    ]
+    if not figures:
         return ""
-    return f"{MARK} marks sustained load. The rest comes from short windows, which can hide pauses."
+    return f"These short windows can hide pauses. Sustained p99: {'; '.join(figures)}."

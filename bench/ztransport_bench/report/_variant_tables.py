@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Costs, Scene
-from ztransport_bench.report import _added_costs, _sustained_load, words
+from ztransport_bench.report import _added_costs, words
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 __all__ = ["OPTIONAL", "ROLE_TITLES", "at_rate", "costs", "grpc", "parts", "throughput"]
@@ -18,7 +18,12 @@ PART_TITLES = {
     st.PROXIED: "encryption at a proxy",
     st.HEADLINE: "proxy instead of process",
 }
-METRIC_TITLES = {st.THROUGHPUT: "messages/s", st.CPU: "CPU", st.SERVER_CPU: "server CPU"}
+METRIC_TITLES = {
+    st.THROUGHPUT: "messages/s",
+    st.CPU: "CPU",
+    st.SERVER_CPU: "server CPU",
+    st.P99: "undisturbed p99",
+}
 OUTCOMES = ("rejected", "failed", "unfinished")
 OPTIONAL = (
     *("MB/s", "achieved/s", "p90", "server cores", "server CPU", "limited by", "p50"),
@@ -30,6 +35,7 @@ THREE_DIGITS_US = 100
 Column = tuple[str, Callable[[Costs], str]]
 NO_CPU: Column = "CPU", lambda _: "unknown"
 CORES: Column = "server cores", lambda row: _figure(row.server_cores)
+_P99: Column = "p99", lambda row: words.supported_duration(row._judged_p99_us)
 BYTES: Column = "MB/s", lambda row: words.count(row.bytes_per_second and row.bytes_per_second / 1e6)
 
 
@@ -73,7 +79,7 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
         ("achieved/s", _rate),
         ("p50", lambda row: words.supported_duration(row.p50_us)),
         ("p90", lambda row: words.supported_duration(row.p90_us)),
-        ("p99", _sustained_load.cell),
+        _P99,
     ]
     columns += [*more, *_state(scene), *_outcomes(scene)]
     return _grid(f"at {scene.rate or 0:,.0f} messages/s", scene, variants, columns)
@@ -87,7 +93,7 @@ def added_at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
         ("CPU µs", lambda row: _added_costs.cell(scene, row.variant, st.SERVER_CPU)),
         ("p50 µs", lambda row: _added_costs.cell(scene, row.variant, st.P50)),
         ("p90", lambda row: words.supported_duration(row.p90_us)),
-        ("p99", _sustained_load.cell),
+        _P99,
         CORES,
         ("achieved/s", _rate),
     ]
@@ -108,6 +114,8 @@ def costs(scene: Scene) -> Grid:
             *(_role(one) for one in st.ROLES if one in present),
             CORES,
         ]
+    if any(row.unbroken for row in scene.costs):
+        columns += [_sustained("p99", "p99_us"), _sustained("server CPU", "server_cpu_us")]
     columns += _state(scene)
     columns += map(_outcome, OUTCOMES)
     if any(row.statuses for row in scene.costs):
@@ -152,11 +160,15 @@ def _open() -> list[Column]:
         ("achieved/s", _rate),
         ("p50", lambda row: words.duration(row.response_us[0.5])),
         ("p90", lambda row: words.duration(row.response_us[0.9])),
-        ("p99 (95 % interval)", lambda row: words.durations(row.p99_us)),
-        ("p99.9", lambda row: words.duration(row.response_us[0.999])),
+        ("p99 (95 % interval)", lambda row: words.durations(row._judged_p99_us)),
+        ("p99.9", lambda row: words.duration(row.overall._p999_us if row.overall else None)),
         ("slowest", _slowest),
         ("generator's delay, p50", lambda row: words.duration(row.send_delay_us.get(0.5))),
     ]
+
+
+def _sustained(title: str, name: str) -> Column:
+    return f"sustained {title}", lambda row: words.duration(getattr(row.unbroken, name, None))
 
 
 def _slowest(costs: Costs) -> str:

@@ -48,6 +48,8 @@ def throughput(scenes: Sequence[Scene], main: Sweep) -> Grid:
 
 
 def _row(scene: Scene) -> str:
+    if scene.workload == CUSTOM:  # With its handler and payload, the title would fill a line.
+        return words.concurrency(scene) or "closed loop"
     return words.with_concurrency(SHORT_TITLES.get(scene.title, scene.title), scene)
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Iterator
 
 from ztransport_bench.analysis._reasons import FAILED, MEETS, MISSES, OVERLOADED, UNSURE
 from ztransport_bench.analysis.decision import Point, decide
 from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.report import _capacities, _recommendation, words
+from ztransport_bench.report import _capacities, _recommendation, conditions, words
 from ztransport_bench.report.words import Grid
 
 __all__ = [
@@ -40,7 +41,7 @@ def advice(summary: Summary, rate: float, p99_ms: float) -> str:
     rows = [
         [
             words.way(name),
-            *map(words.duration, (point.p50_us, point.p99_us, point.p99_high_us)),
+            *map(words.duration, (point.p50_us, *point._short_p99_us)),
             "unknown" if math.isnan(point.server_cores) else f"{point.server_cores:.2f}",
             decided._evidence.statuses[name],
         ]
@@ -48,9 +49,18 @@ def advice(summary: Summary, rate: float, p99_ms: float) -> str:
     ]
     headers = [f"at {rate:,.0f} messages/s", "p50", "p99", "up to", "server cores", "budget"]
     parts = [words.wrapped(_recommendation.text(summary, decided))]
+    parts += map(words.wrapped, conditions._of_background(summary))
+    if sustained := "; ".join(_sustained(decided._evidence.points.values())):
+        parts.append(words.wrapped(f"Sustained p99: {sustained}. The table has short windows."))
     if rows:
         parts.append(words.aligned(words.narrowed(Grid(headers, rows), ["server cores"])))
     if (overall := decide(summary, budget_s=p99_ms / 1e3)).capacity:
         remark = words.wrapped(_capacities.remark(overall._evidence.sweep))
         parts.append([*words.aligned(_capacities.table(overall)), *remark])
     return "\n\n".join("\n".join(lines) for lines in parts)
+
+
+def _sustained(points: Iterable[Point]) -> Iterator[str]:
+    for point in points:
+        if point.unbroken:
+            yield f"{words.duration(point.unbroken.p99_us)} with {words.way(point.variant)}"

@@ -182,6 +182,8 @@ def percentiles(sweep: Sweep) -> Figure:
 def _percentile(costs: Costs, share: float) -> Estimate | None:
     """Return a percentile of the latency, or None if it has no reliable interval."""
     found: Estimate | None = getattr(costs, f"{SHARES[share]}_us") if share in SHARES else None
+    if SHARES.get(share) == st.P99:
+        found = costs._judged_p99_us
     return found if found and found.has_verdict else None
 
 

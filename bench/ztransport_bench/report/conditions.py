@@ -70,6 +70,7 @@ def notes(summary: Summary) -> list[str]:
     """List the caveats about the machine, proxies and repetitions, the most important first."""
     return [
         *_of_machines(summary.manifest),
+        *_of_background(summary),
         *dict.fromkeys(_of_cores(summary)),
         *_of_proxies(summary.manifest),
         *_of_blocks(summary),
@@ -121,6 +122,17 @@ def _used_cores(placed: Record) -> set[int]:
     """Return the cores that a run, or one of its hosts, has pinned processes to."""
     own = placed.get("scenario", placed)
     return {*(own.get("cluster_placement") or own.get("placement", {})).values()}
+
+
+def _of_background(summary: Summary) -> Iterator[str]:
+    if not summary.background_share:
+        return
+    text = (
+        f"Background work: your server used {words.percent(summary.background_share)} of its CPU "
+        "time between its windows. CPU times and throughputs from short windows leave that out."
+    )
+    is_busy = coverage._machine(summary) == coverage._BUSY
+    yield f"{text} It can also make the machine look busy." if is_busy else text
 
 
 def _of_cores(summary: Summary) -> Iterator[str]:

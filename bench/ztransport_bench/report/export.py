@@ -38,7 +38,7 @@ _COLUMNS = {
     "throughput_ratio_high": ("change.ratio.high", _HIGH),
     "verdict": ("change.verdict", "on that ratio: `resolved`, `not resolved` or `too few blocks`"),
     "p50_us": ("p50", "the median latency"),
-    "p99_us": ("p99", "the 99th percentile of latency in short windows"),
+    "p99_us": ("p99", "the 99th percentile of latency in undisturbed short windows"),
     "cores": ("cores", "cores used, the clients' included"),
     "server_cores": ("server_cores", "cores used by the servers and their proxies"),
     "cpu_us_per_message": ("cpu_us.median", "CPU time, the clients' included"),
@@ -68,7 +68,7 @@ _COLUMNS = {
     "added_p50_us": ("added_p50_us.median", "the median latency added to plaintext's"),
     "added_p50_low_us": ("added_p50_interval.low", _LOW),
     "added_p50_high_us": ("added_p50_interval.high", _HIGH),
-    "overall_p99_us": ("overall.p99_us", "like `p99_us`, but with the disturbed windows"),
+    "overall_p99_us": ("overall.p99_us", "the p99 that reports show: that of all short windows"),
     "unbroken_seconds": ("unbroken.seconds", "the length of the sustained load at this rate"),
     "unbroken_p99_us": ("unbroken.p99_us", "the p99 under that load"),
     "unbroken_slowest_us": ("unbroken.slowest_us", "the slowest request under that load"),
@@ -78,6 +78,14 @@ _COLUMNS = {
     "capacity_share_low": ("capacity_share_low", "the lower bound of that share"),
     "capacity_share_high": ("capacity_share_high", "the upper bound of that share"),
     "sustained_rate": ("sustained_rate", "the variant's rate to plan with, in each of its rows"),
+    "unbroken_server_cpu_us": (
+        "unbroken.server_cpu_us",
+        "server CPU time under sustained load, with background work",
+    ),
+    "background_share": (
+        "background",
+        "the share of your server's CPU time that short windows missed; 0 without background work",
+    ),
 }
 COLUMNS = tuple(_COLUMNS)
 FORMULA_STARTS = ("=", "+", "-", "@")
@@ -114,6 +122,7 @@ def _sources(summary: Summary, scene: Scene, costs: Costs) -> dict[str, Any]:
     return sources | {
         "label": summary.manifest.get("label") or "",
         "scene": scene,
+        "background": summary.background_share,
         "change": scene.between(costs.variant, scene.baseline, st.THROUGHPUT),
         "broker_us": costs.role_cpu_us.get("broker"),
         "delay": costs.send_delay_us.get(0.5),

@@ -21,6 +21,7 @@ from ztransport_bench.report import (
     _comparison_sentences,
     _cores,
     _pair,
+    _timeline,
     _variant_tables,
     answer,
     charts,
@@ -77,7 +78,7 @@ def render(run: Run, summary: Summary) -> str:
         answer=found,
         notes=[*filter(None, [run.cut]), *found.notes],
         uncompared=[text for text in found.sentences if text == _comparison_sentences.UNCOMPARED],
-        charts=list(_charts(summary, found.decision)),
+        charts=[*_charts(summary, found.decision), *_timelines(run)],
         tables=[answer.Section(part, text) for grid, text in tables for part in _split(grid)],
         topologies=_topologies(summary),
         grpc=_grpc(summary),
@@ -157,6 +158,13 @@ def _charts(summary: Summary, decision: Decision) -> Iterator[Chart]:
         if figure and figure.axes[0].has_data():
             svg = charts.svg(figure, f"chart{number}", caption)
             yield Chart(svg, caption, remarks.get(caption, ""))
+
+
+def _timelines(run: Run) -> Iterator[Chart]:
+    for number, window in enumerate(run.windows):
+        if figure := _timeline.chart(window, run.manifest.get("p99_budget_s")):
+            caption = _timeline.caption(window)
+            yield Chart(charts.svg(figure, f"timeline{number}", caption), caption, _timeline.REMARK)
 
 
 def _topologies(summary: Summary) -> dict[str, list[Hop]]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from ztransport_bench.analysis import intervals, metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run
-from ztransport_bench.report import _cores, _workload_tables, answer, words
+from ztransport_bench.report import _cores, _workload_tables, answer, conditions, words
 
 __all__ = ["text"]
 
@@ -33,6 +33,8 @@ def text(run: Run) -> str:
     if sweep.stated and (not asked or sweep.stated.rate in asked):
         lines += [*answer._fitted(_workload_tables.latency(sweep)), ""]
     lines += answer._fitted(_workload_tables.throughput(closed, sweep))
+    for note in conditions._of_background(summary):
+        lines += words.wrapped(note)
     return "\n".join([*lines, *words.wrapped(_cores.sentences(run.manifest, closed))])
 
 

@@ -1,0 +1,147 @@
+"""Mixed sizes, background work, and what sustained load shows about them."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+import ztransport_bench
+from tests.support.bench_budgets import DISTURBED, ONE_RATE, measured, summary_of, unbroken
+from ztransport_bench.analysis.decision import decide
+from ztransport_bench.host.errors import HandlerError
+from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.variants import VARIANTS
+from ztransport_bench.report import answer, budget, charts, details, export, provisional
+from ztransport_bench.run import preflight, runner
+from ztransport_bench.run.blocks import Cell, Place
+from ztransport_bench.run.driver import Asked
+from ztransport_bench.run.hosts import Hosts
+from ztransport_bench.run.session import Session
+
+SHORT = {"blocks": 1, "seconds": 0.2, "variant": "tls", "in_flight": 1, "rate": 200}
+CODE = """
+import asyncio, time
+
+def first_is_large(number):
+    return bytes(1_000_000 if number % 500 == 0 else 200)
+
+def later_are_large(number):
+    return bytes(1_000_000 if number > 4_000 and number % 2 else 200)
+
+def handle(message):
+    return b""
+
+def fails_later(message, seen=[]):
+    seen.append(1 / (10 - len(seen)))
+
+async def leaks_and_pauses(node):
+    kept = []
+
+    def place(message):
+        kept.append(b"x" * 50_000 if len(kept) < 2_000 else b"")
+        time.sleep(0.3 if len(kept) == 650 else 0)
+
+    async def work():
+        while True:
+            await asyncio.sleep(0.01)
+            sum(range(300_000))
+
+    node.handle("place", place)
+    task = asyncio.create_task(work())
+    yield
+"""
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "mine.py").write_text(CODE)
+    monkeypatch.chdir(tmp_path)
+
+
+def test_the_first_bodies_do_not_decide_the_mean_size():
+    work, _ = preflight.checked_bodies(profile_of(Settings(payload="mine:first_is_large")).custom)
+    assert work.payload_bytes == pytest.approx(2_200, rel=0.15)
+
+
+def test_a_window_ends_before_its_bodies_run_out():
+    profile = profile_of(Settings(handler="mine:handle", payload="mine:later_are_large"))
+    work, plain = Hosts.local().checked(profile).custom, VARIANTS["plain"]
+    with Session([plain], {"broker"}, work=work) as session:
+        session.begin(0)
+        spec = Asked(plain, work, 100, 20, 0.05)
+        stored = runner.window(
+            Place(0, 0, Cell("plain", "custom", "open")), spec, "", session.measure(spec)
+        )
+    assert stored["errors"] == {}
+    assert stored["count"] == pytest.approx(100 * stored["seconds_asked"], rel=0.2)
+    assert 250 < stored["count"] < 540  # 256 MiB
+
+
+@pytest.mark.parametrize(("seconds", "rate"), [(4.9, None), (5, 1_000)])
+def test_a_sustained_load_that_was_cut_very_short_confirms_no_budget(seconds, rate):
+    cut = measured("tls", 5, 1_000, [1], seconds) | {"unbroken": True, "seconds_planned": 20}
+    found = answer.of(summary_of(ONE_RATE, cut))
+    assert (found.decision.sustained_rate, bool(found.decision.recommended)) == (rate, bool(rate))
+    assert "was shortened from 20 s" in found.recommendation
+    assert ("too short to confirm" in found.recommendation) == (rate is None)
+    assert not found.decision._evidence.to_check
+
+
+def test_a_short_sustained_load_can_still_refute_a_budget():
+    cut = measured("tls", 5, 1_000, [900], 1) | {"unbroken": True, "seconds_planned": 20}
+    assert decide(summary_of(ONE_RATE, cut)).ruled_out["tls"].cause == "p99"
+
+
+def test_a_message_that_was_never_sent_is_not_called_unanswered():
+    summary = summary_of(ONE_RATE, unbroken(1_000) | {"errors": {"Unsent": 7, "Unanswered": 2}})
+    assert "left 2 unanswered and 7 unsent" in budget.recommendation(summary)
+
+
+@pytest.mark.parametrize(("cpu_s", "share"), [(0.0056, 0.5), (0.001, 0)])
+def test_every_output_names_background_work_but_not_an_idle_nodes_timers(cpu_s, share):
+    between = {"between": {"seconds": 0.4, "cpu_s": cpu_s}}
+    summary = summary_of(ONE_RATE, unbroken(1_000), change=lambda window: window | between)
+    for text in (str(answer.of(summary)), details(summary), budget.advice(summary, 1_000, 5)):
+        assert ("Background work" in text) == bool(share)
+    assert ("a message was 24 µs" in budget.recommendation(summary)) == bool(share)
+    row, stored = export.rows(summary)[1], json.loads(json.dumps(summary.as_json()))
+    assert row["background_share"] == stored["background_share"] == pytest.approx(share)
+    assert row["unbroken_server_cpu_us"] == 24
+
+
+def test_a_real_servers_background_work_pause_and_leak_are_recorded_and_drawn():
+    given = SHORT | {"seconds": 4, "rate": [199, 200]}
+    runs = ztransport_bench.measure(servicer="mine:leaks_and_pauses", method="place", **given)
+    sustained = next(window for window in runs.run.windows if "unbroken" in window)
+    first, _, last = seconds = sustained["per_second"]
+    assert sum(second["count"] for second in seconds) == sustained["count"]
+    assert max(second["slowest_us"] for second in seconds) > 290_000
+    assert last["memory_bytes"] - first["memory_bytes"] > 5e6
+    page = (runs.run.path / "page.html").read_text()
+    assert "Sustained load: TLS in the process at " in page
+    assert "Background work" in page
+    shown = provisional.text(runs.run)
+    assert "Background work" in shown
+    assert "\n1 in flight " in shown
+
+
+def test_tables_chart_and_advice_show_the_same_p99_and_set_the_sustained_one_apart():
+    stalls = [measured("tls", block, 1_000, [3] * 20) | DISTURBED for block in range(6)]
+    summary = summary_of(ONE_RATE, *stalls, unbroken(1_000, 4))
+    found, advice = answer.of(summary), budget.advice(summary, 1_000, 5)
+    assert found.at_rate.rows[1][found.at_rate.headers.index("p99")] == "3.0 ms"
+    assert "3.0 ms (3.0 to 3.0)" in details(summary)
+    assert " 1.0 ms  3.0 ms  3.0 ms " in advice
+    curve = charts.percentiles(answer.main_sweep(summary)).axes[0].lines[1]
+    assert curve.get_ydata()[-1] == pytest.approx(3_000, rel=0.01)
+    assert all("Sustained p99: 4.0 ms" in text for text in (str(found), advice))
+    assert export.rows(summary)[1]["p99_us"] == pytest.approx(1_000, rel=0.01)
+
+
+def test_a_record_without_windows_does_not_block_the_fixed_handler():
+    with pytest.raises(HandlerError):
+        ztransport_bench.measure(handler="mine:fails_later", directory="run", **SHORT)
+    assert Path("run/manifest.json").exists()
+    runs = ztransport_bench.measure(handler="mine:handle", directory="run", **SHORT)
+    assert runs.rows
+    assert not runs.summary().background_share
