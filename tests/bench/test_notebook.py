@@ -7,9 +7,10 @@ import nbformat
 import pytest
 from nbclient import NotebookClient
 
-from tests.support.bench_runs import swept
+from tests.support.bench_runs import WORKLOADS, swept, window
 from ztransport import sync
 from ztransport_bench import answer, latest, load, measure
+from ztransport_bench.analysis.record import RunDirectory
 from ztransport_bench.report.budget import advice as advice_for
 from ztransport_bench.report.sweep import main_sweep
 
@@ -49,6 +50,22 @@ def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_pa
     summary = load(latest(tmp_path / "bench/records")).summary()
     expected = advice_for(summary, main_sweep(summary).stated.rate, 10)
     assert "".join(one["text"] for one in advice.outputs) == f"{expected}\n"
+
+
+def test_the_notebook_uses_the_runs_rate_and_budget_and_draws_its_sustained_load(tmp_path):
+    path = swept(tmp_path / "results/new", asked=[20_000], p99_budget_s=0.1)
+    second = {"count": 9, "p50_us": 1, "p99_us": 2, "slowest_us": 3, "memory_bytes": None}
+    sustained = window("tls", 5, workload=WORKLOADS[1], latencies_ns=[1_000])
+    facts = {"rate_asked": 20_000, "unbroken": True, "per_second": [second] * 2}
+    RunDirectory.resume(path).append(sustained | facts)
+    (tmp_path / "notebooks").mkdir()
+    notebook = nbformat.read(NOTEBOOK, as_version=4)
+    place = {"metadata": {"path": str(tmp_path / "notebooks")}}
+    NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
+    outputs = [one for cell in notebook.cells for one in cell.get("outputs", [])]
+    text = "".join(one.get("text", "") for one in outputs)
+    assert advice_for(load(path).summary(), 20_000, 100) in text
+    assert sum("image/png" in one.get("data", {}) for one in outputs) == 3
 
 
 @pytest.mark.parametrize("kind", ["grpc", "target"])
