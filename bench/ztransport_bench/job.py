@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
-from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis import _capacity, statistics
 from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.record import Run, RunDirectory
 from ztransport_bench.analysis.sweep import sweep_of
@@ -89,6 +89,11 @@ class Job:
             yield found.sweep.workload, *found.to_check[0]
             summary = _summary(record)
         for workload, variant in self.asserted:
+            for _ in range(CHECKS_MAX if self.profile.is_ladder else 0):
+                if not (rate := _near_capacity(summary, workload, variant)):
+                    break
+                yield workload, variant, rate
+                summary = _summary(record)
             scene = sweep_of(summary, workload).stated
             if scene and scene.rate and (costs := scene.of(variant)) and not costs.unbroken:
                 yield workload, variant, scene.rate
@@ -108,6 +113,14 @@ class Job:
             raise BenchError(text) from None
         longest_s = max(map(self.profile.unbroken_s, self.profile.rates or [math.inf]))
         return client.open_hosts(settings, self._port, longest_s + self.profile.closed_s)
+
+
+def _near_capacity(summary: statistics.Summary, workload: str, variant: str) -> float | None:
+    """Return the next sustained load that a variant needs for a rate to plan with, if any."""
+    trials = decide(summary, sweep=sweep_of(summary, workload))._evidence.trials.get(variant)
+    if trials is None or len(trials.sustained) >= CHECKS_MAX:
+        return None
+    return _capacity.next_check(trials)
 
 
 def _summary(record: RunDirectory) -> statistics.Summary:

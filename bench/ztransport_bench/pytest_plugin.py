@@ -43,6 +43,10 @@ NOTHING_ACCEPTED = (
     "the server accepted no message, so the figures are those of rejections: check the handler and "
     "its payload, and assert ztransport_cost.rejected_share"
 )
+_CUT_SHORT = (
+    "the sustained load was too short to confirm p99_us, because its messages must fit in memory: "
+    "send a folder of files, or lower the rate"
+)
 NO_P99 = "p99_us is None, because a p99 needs 1,000 replies: raise `seconds`, `blocks` or `rate`"
 OF_THE_ID = ("profile", "workload", "variant", "without", "pattern", "rate")
 """The settings that choose a test's workloads and variants, and that name no file."""
@@ -113,7 +117,7 @@ class Cost:
     def sustained_rate(self) -> float | None:
         """The rate to plan with, at which this variant passed sustained load; None without one.
 
-        With `rate="auto"`, only the recommended variant gets that load near its capacity.
+        With `rate="auto"`, each tested variant of your workload gets that load near its capacity.
         """
         return self.figures.get("sustained_rate")
 
@@ -273,6 +277,8 @@ def ztransport_cost(request: pytest.FixtureRequest, ztransport_cell: Cell) -> Co
     found, seconds = _cost(measured, ztransport_cell)
     request.node.user_properties.extend(found.figures.items())
     _warn_if_all_rejected(request.node, found)
+    if any(costs.unbroken and costs.unbroken._is_too_short for costs in found.costs.values()):
+        _warn(request.node, _CUT_SHORT)
     if "open" in found.costs and found.p99_us is None:  # pytest shows this if the test fails
         request.node.add_report_section("setup", "ztransport", NO_P99)
     replay = request.node.stash.get(REPLAY, None)
@@ -323,12 +329,16 @@ def pytest_benchmark_update_json(config: pytest.Config, output_json: dict[str, A
 
 
 def _warn_if_all_rejected(item: pytest.Item, found: Cost) -> None:
-    """Warn even under `-W error` without failing: the test may be measuring rejections."""
     loads = (one for one in found.costs.values() if one.rejected)
     if any(one.rejected + one.failed + one.unfinished >= one.offered for one in loads):
-        with warnings.catch_warnings():
-            warnings.simplefilter("always")
-            item.warn(pytest.PytestWarning(NOTHING_ACCEPTED))
+        _warn(item, NOTHING_ACCEPTED)
+
+
+def _warn(item: pytest.Item, text: str) -> None:
+    """Warn even under `-W error` without failing: the test may not depend on it."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("always")
+        item.warn(pytest.PytestWarning(text))
 
 
 def _skip_reason(run: Run, cell: Cell) -> str | None:
@@ -497,6 +507,7 @@ def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
             costs[scene.load] = own
             figures |= _fixture_figures.figures_of(scene, own)
     windows = sweep.closed.windows(measured.run, cell.variant) if sweep.closed else []
+    figures["background_share"] = measured.summary.background_share
     figures |= _fixture_figures.of_capacity(decide(measured.summary, sweep=sweep), cell.variant)
     if pair := _pair.of(measured.run, measured.summary):
         change = pair.of_variant(cell.variant).figures()

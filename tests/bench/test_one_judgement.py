@@ -20,6 +20,8 @@ from ztransport_bench.analysis.histograms import Histogram, encoded
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.analysis.sweep import main_sweep
 from ztransport_bench.comparisons import _results
+from ztransport_bench.job import Job
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.report import answer, budget, details, export, page, words
 from ztransport_bench.run import _search
 
@@ -193,3 +195,12 @@ def test_the_reference_lists_every_cause():
     causes = re.findall(r'"(.+?)"', source)
     assert causes
     assert [cause for cause in causes if f"``{cause}``" not in listed] == []
+
+
+def test_each_tested_variant_gets_a_rate_to_plan_with_near_its_own_capacity():
+    world, job = World("staircase", 1), Job(Settings(rate="auto"), "run")
+    job.asserted = [("custom", name) for name in NAMES]
+    for _, name, rate in job._checks(world.run):
+        world.run.windows.append(world.window(name, 6, rate, unbroken=True))
+    for row in export.rows(statistics.summarise(world.run)):
+        assert 0.55 < row["sustained_rate"] / row["capacity_rate"] < 0.9
