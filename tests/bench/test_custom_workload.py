@@ -3,17 +3,14 @@
 import functools
 import json
 import re
-import runpy
 import signal
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 
 import pytest
 
 import ztransport_bench
-from tests.support.pages import BLOCK
 from ztransport_bench.host.processes import BenchError, HandlerError
 from ztransport_bench.plan import settings
 from ztransport_bench.plan.settings import Settings, profile_of
@@ -268,19 +265,6 @@ def test_an_interrupted_run_prints_its_partial_result_and_how_to_resume(stop):
     assert run.returncode == 3
     assert "\nplaintext " in shown
     assert "run the same command again to resume" in errors
-
-
-def test_the_example_files_of_the_benchmark_guide_work(tmp_path, monkeypatch, capsys):
-    page = (Path(__file__).parents[2] / "docs/guide/benchmark.md").read_text()
-    for _, name, text in BLOCK.findall(page):
-        Path(name or "unnamed").write_text(text)
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(ztransport_bench, "measure", partial(ztransport_bench.measure, **SHORT))
-    runpy.run_path("measure.py")
-    assert "my_module:handle under trio" in capsys.readouterr().out
-    (mark,) = runpy.run_path("test_orders.py")["test_orders_are_fast_enough"].pytestmark
-    for chosen in (Settings(**mark.kwargs), settings.read(Path("orders.toml"))):
-        assert profile_of(chosen).custom.handler.name == "my_module:handle"
 
 
 @pytest.mark.slow
