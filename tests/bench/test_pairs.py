@@ -63,8 +63,8 @@ def test_a_small_change_shows_through_the_machines_drift(tmp_path, cpu_us, verdi
 @pytest.mark.parametrize(
     ("new", "doubt"),
     [
-        ({"later_us": 50}, "works more in the background"),
-        ({"idle_s": 0.15}, "works more in the background"),
+        ({"later_us": 50}, "the new code has more background work"),
+        ({"idle_s": 0.15}, "the new code has more background work"),
         ({"rejected": 20}, "rejects or fails 2.0 % of the messages, up from 0.0 %"),
     ],
 )
@@ -78,6 +78,11 @@ def test_deferred_work_and_rejections_are_no_gain(tmp_path, new, doubt):
 def test_a_dearer_background_task_is_a_regression(tmp_path):
     (found,) = compared(tmp_path, {"later_us": 120}, {"later_us": 100}).regressions
     assert found.ratio.median == pytest.approx(1.1, abs=0.01)
+
+
+def test_a_loss_names_the_work_that_the_earlier_code_deferred(tmp_path):
+    found = compared(tmp_path, {}, {"cpu_us": 50, "idle_s": 0.15})
+    assert "the earlier code had more background work" in found.verdict
 
 
 def test_a_gain_counts_beside_the_same_task_and_rejections(tmp_path):

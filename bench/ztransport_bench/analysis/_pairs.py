@@ -21,6 +21,8 @@ BEFORE, AFTER = "before", "after"
 """The sides. `BEFORE` is also the subfolder with the earlier side's record."""
 # The reasons to distrust a result that is not worse.
 BACKGROUND, REFUSALS, UNFINISHED = "background", "refusals", "unfinished"
+EARLIER_BACKGROUND = "earlier background"
+"""The reason to distrust one that is worse."""
 BACKGROUND_NOISE = 1.25
 """Background work is judged by a single block, in which equal tasks can differ by this factor."""
 REFUSAL_DEVIATIONS = 3
@@ -126,6 +128,8 @@ def conclude(runs: tuple[Run, Run], found: Sequence[Change]) -> Conclusion:
     ranked = (Conclusion(cost, one) for wanted in order for cost, one in costs if cost == wanted)
     first = next(ranked, Conclusion(intervals.INCONCLUSIVE, None))
     doubt = next(_doubts(runs, [*dict.fromkeys(one.variant for one in found)]), None)
+    if first.change and first.cost == _reasons.DEARER and _defers_more(*runs, first.change.variant):
+        doubt = doubt or _reasons.Reason(EARLIER_BACKGROUND)
     if doubt is None or first.cost == _reasons.DEARER:
         return Conclusion(first.cost, first.change, doubt)
     return Conclusion(intervals.INCONCLUSIVE, next(iter(judged), None), doubt)
@@ -155,10 +159,7 @@ def _doubts(runs: tuple[Run, Run], variants: Sequence[str]) -> Iterator[_reasons
             loads = ([one for one in own if one["rate_asked"] == rate] for own in (old, new))
             if shares := _more_refusals(*loads):
                 yield _reasons.Reason(REFUSALS, shares)
-        (old_s, old_count), (new_s, new_count) = (_background_work(run, variant) for run in runs)
-        # The same task works more for a side that completes more, and a timer just as much.
-        expected_s = old_s * max(1, new_count / max(1, old_count))
-        if new_s > BACKGROUND_NOISE * expected_s + _background.CPU_S_MIN:
+        if _defers_more(runs[1], runs[0], variant):
             yield _reasons.Reason(BACKGROUND)
     if not all(run.manifest["complete"] for run in runs):
         yield _reasons.Reason(UNFINISHED)
@@ -175,6 +176,14 @@ def _more_refusals(old: Sequence[Record], new: Sequence[Record]) -> tuple[float,
         variance += share * (1 - share) / offered
     now, was = shares
     return (now, was) if now > was + REFUSAL_DEVIATIONS * math.sqrt(variance) else None
+
+
+def _defers_more(run: Run, other: Run, variant: str) -> bool:
+    """Whether a side works clearly more outside its windows than the other."""
+    (own_s, count), (other_s, others) = (_background_work(one, variant) for one in (run, other))
+    # The same task works more for a side that completes more, and a timer just as much.
+    expected_s = other_s * max(1, count / max(1, others))
+    return own_s > BACKGROUND_NOISE * expected_s + _background.CPU_S_MIN
 
 
 def _background_work(run: Run, variant: str) -> tuple[float, int]:

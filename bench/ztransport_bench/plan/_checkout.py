@@ -103,5 +103,6 @@ def imports_current(file: str) -> str:
     """Explain why a run is refused whose earlier side imports this file of the current code."""
     return (
         f"it would import the new code in {file}, so a change there could not show. Name a commit "
-        "or checkout that has this module, with its own .venv if the module is installed"
+        "or checkout that has this module. If it is an installed copy, install it with -e, or give "
+        "the checkout its own .venv"
     )

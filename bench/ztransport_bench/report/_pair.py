@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ztransport_bench.analysis import _pairs, _reasons, _regressions, intervals
+from ztransport_bench.analysis import _pairs, _regressions, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis._changes import Change, SustainedChange
 from ztransport_bench.analysis.intervals import Estimate
@@ -26,7 +26,8 @@ NAMES = {
     st.THROUGHPUT: "throughput",
 }
 DOUBTS = {
-    _pairs.BACKGROUND: "the new code works more in the background, and not all of that is counted",
+    _pairs.BACKGROUND: "the new code has more background work, not all of it counted",
+    _pairs.EARLIER_BACKGROUND: "the earlier code had more background work, not all of it counted",
     _pairs.REFUSALS: "the new code rejects or fails {} of the messages, up from {}",
     _pairs.UNFINISHED: "the run is not finished",
 }
@@ -53,7 +54,7 @@ class Result:
         text = f"{verdict}: {self._name(found.change)} changed by {change(found.change.ratio)}"
         if found.doubt:
             doubt = DOUBTS[found.doubt.cause].format(*map(words.percent, found.doubt.figures))
-            return f"{text}, {'and' if found.cost == _reasons.DEARER else 'but'} {doubt}."
+            return f"{text}; {doubt}."
         return f"{text}; try more --blocks." if found.cost == intervals.INCONCLUSIVE else f"{text}."
 
     def table(self) -> Grid:

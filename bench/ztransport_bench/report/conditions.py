@@ -131,6 +131,8 @@ def _of_background(summary: Summary) -> Iterator[str]:
         f"Background work: your server used {words.percent(summary.background_share)} of its CPU "
         "time between its windows. CPU times and throughputs from short windows leave that out."
     )
+    if "pair" in summary.manifest:
+        text += " Only the CPU times that compare the two sides include it."
     is_busy = coverage._machine(summary) == coverage._BUSY
     yield f"{text} It can also make the machine look busy." if is_busy else text
 

@@ -13,12 +13,17 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 from ztransport_bench.host import _git, _software
-from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.errors import BenchError, HandlerError
 from ztransport_bench.host.processes import Role, scratch_folder
 from ztransport_bench.plan._before import OPTION, Before
 from ztransport_bench.plan._checkout import OWN_PACKAGES, Checkout, imports_current, is_installed
 from ztransport_bench.plan.handler import Handler, _root_of
 from ztransport_bench.plan.workloads import Profile
+
+_REMEDY = (
+    "Both sides get the same messages, so give each its own storage with BENCH_VARIANT. A revision "
+    "has only the files that Git tracks: if your code needs others, name a checkout."
+)
 
 
 @contextmanager
@@ -42,12 +47,21 @@ def checked(before: Before, new: Handler, trial: Callable[[Handler], Handler]) -
     """Try the earlier code, after `new` has had its own trial. Raises BenchError."""
     earlier = replace(before.handler, _before=before.name)
     if (checkout := _checkout(before, new)) is None:
-        return replace(before, handler=trial(earlier))
+        return replace(before, handler=_tried(earlier, trial))
     software = _software_of(checkout, before.name) if checkout.python else {}
-    earlier = trial(replace(earlier, paths=_paths(new, checkout), _checkout=checkout))
+    earlier = _tried(replace(earlier, paths=_paths(new, checkout), _checkout=checkout), trial)
     if fault := next(_mix_ups(earlier, new, checkout), None):
         raise BenchError(f"{OPTION} {before.name}: {fault}")
     return replace(before, handler=earlier, software=software)
+
+
+def _tried(earlier: Handler, trial: Callable[[Handler], Handler]) -> Handler:
+    try:
+        return trial(earlier)
+    except HandlerError as error:
+        if "\n" not in str(error):  # Without a traceback it is a refusal, which has its remedy.
+            raise
+        raise HandlerError(f"{error}\n{_REMEDY}") from None
 
 
 def command(words: list[str], checkout: Checkout | None, scratch: Path) -> list[str]:
@@ -146,5 +160,6 @@ def _installed_from(checkout: Checkout) -> Iterator[Path]:
     for package in metadata.distributions():
         origin = json.loads(package.read_text("direct_url.json") or "{}")
         source = Path(unquote(urlsplit(origin.get("url", "")).path)).resolve()
-        if "dir_info" in origin and checkout.is_current(source):
+        is_copy = "dir_info" in origin and not origin["dir_info"].get("editable")
+        if is_copy and checkout.is_current(source):
             yield from (Path(str(file.locate())).resolve() for file in package.files or ())
