@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,6 +15,7 @@ import pytest
 
 import ztransport
 import ztransport_bench
+from tests.support.tree import ROOT
 from ztransport_bench import BenchError, cli
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.job import Job
@@ -244,6 +246,35 @@ def test_an_installed_copy_of_the_new_code_is_refused(top, monkeypatch, source):
         trial()
 
 
+def test_an_editable_installs_import_hook_does_not_give_the_earlier_side_new_code(top, monkeypatch):
+    hook = f"""
+import sys
+from importlib.machinery import PathFinder
+
+class Finder:
+    def find_spec(name, path, target=None):
+        return PathFinder.find_spec(name, [{str(top / "new/src")!r}])
+
+sys.meta_path.append(Finder)
+"""
+    write((packages := top / "site-packages") / "sitecustomize.py", hook)
+    origin = {"url": (top / "new").as_uri(), "dir_info": {"editable": True}}
+    write(packages / "shop-1.dist-info/direct_url.json", json.dumps(origin))
+    write(packages / "shop-1.dist-info/RECORD", "sitecustomize.py,,\n")
+    monkeypatch.setenv("PYTHONPATH", str(packages))
+    monkeypatch.syspath_prepend(packages)
+    trial()
+    assert versions(top, "check") == ["old", "new"]
+
+
+def test_a_revision_that_lacks_an_untracked_file_gets_the_remedy(top):
+    write(top / "new/orders.py", f"open('model.bin').close(){ORDERS}")
+    commit(top / "new")
+    write(top / "new/model.bin", "")
+    with pytest.raises(BenchError, match=r"(?s)--before HEAD.*model.bin.*files that Git tracks"):
+        trial("HEAD")
+
+
 def test_a_new_side_that_imports_the_earlier_code_is_refused(top, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(top / "old/src"))
     with pytest.raises(BenchError, match="the new side imports the earlier code"):
@@ -317,3 +348,18 @@ def test_change(ztransport_cost):
     assert "1 passed" in done.stdout, done.stdout
     assert "Inconclusive: server CPU time at 300/s" in done.stdout
     assert versions(top) == ["old", "new"]
+
+
+def test_the_guides_workflow_fails_for_a_dearer_handler(tmp_path, monkeypatch):
+    page = (ROOT / "docs/guide/benchmark-changes.md").read_text(encoding="utf-8")
+    first, run, compare = map(str.split, re.findall(r"ztransport bench (.*)", page))
+    monkeypatch.chdir(shutil.copytree(ROOT / "examples/benchmark", tmp_path / "project"))
+    commit(".")
+    slower = "    sum(range(100_000))\n    return"
+    write(Path("my_module.py"), Path("my_module.py").read_text().replace("    return", slower))
+    short = ["--seconds=0.1", "--in-flight=2"]
+    command = [sys.executable, "-m", "ztransport", "bench"]
+    subprocess.run([*command, *first, *short, "--blocks=1"], check=True)
+    git("commit", "-am", "second")
+    subprocess.run([*command, *run, *short, "--blocks=4"], check=True)
+    assert cli.main(compare) == 1
