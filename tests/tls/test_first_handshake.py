@@ -1,5 +1,7 @@
 """A process seeds its random generator before its first handshake, and off the event loop."""
 
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -7,7 +9,7 @@ import trio
 import trio.testing
 
 import ztransport as zt
-from tests.support.backends import TrioBackend, every_backend, open_node
+from tests.support.backends import HANG_SECONDS, TrioBackend, every_backend, open_node
 from ztransport import certs
 from ztransport._ztransport import Material
 
@@ -42,3 +44,24 @@ def test_a_mock_clock_gets_no_idle_time_from_seeding(seeders):
             assert not seeders
 
     trio.run(main, clock=trio.testing.MockClock())
+
+
+FORKS = """
+import os, signal, threading, time
+from ztransport._core.tls_reload import _seed_random
+
+for generation in range(3):
+    signal.alarm(20)
+    (thread := threading.Thread(target=_seed_random)).start()
+    time.sleep(0.005)
+    if generation == 0:
+        thread.join()  # aws-lc holds its lock only when it seeds again, after a fork.
+    if child := os.fork():
+        thread.join()
+        os._exit(os.waitpid(child, 0)[1] != 0)
+"""
+
+
+@pytest.mark.slow
+def test_a_child_that_is_forked_during_seeding_can_seed_too():
+    assert subprocess.call([sys.executable, "-c", FORKS], timeout=HANG_SECONDS) == 0

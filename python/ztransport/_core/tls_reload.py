@@ -6,6 +6,7 @@ second.
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextlib
 import errno
@@ -40,6 +41,13 @@ _TEMPORARY: Final = ("not valid yet", *map(os.strerror, errno.errorcode))
 
 _logger = logging.getLogger("ztransport")
 
+# A fork must wait while a thread seeds, or its child would inherit a lock that aws-lc holds. gevent
+# does not patch this class of lock.
+_seeding = _thread.RLock()
+os.register_at_fork(
+    before=_seeding.acquire, after_in_parent=_seeding.release, after_in_child=_seeding.release
+)
+
 
 async def begin(tls: TLSConfig | None, loader: Loader) -> Rotation | None:
     """Load a new node's TLS settings in a thread, since decrypting a key may take seconds.
@@ -53,8 +61,13 @@ async def begin(tls: TLSConfig | None, loader: Loader) -> Rotation | None:
     # Otherwise the first handshake seeds the generator, and stalls the event loop. That is the
     # lesser harm under a mock clock, which may jump to the next timeout while a thread works.
     if running().is_real_time():
-        await loader.run(Material._seed_random)
+        await loader.run(_seed_random)
     return rotation
+
+
+def _seed_random() -> None:
+    with _seeding:
+        Material._seed_random()
 
 
 class Rotation:
