@@ -109,14 +109,22 @@ def test_every_output_names_background_work_but_not_an_idle_nodes_timers(cpu_s, 
     assert row["unbroken_server_cpu_us"] == 24
 
 
+def test_background_work_that_fills_a_core_may_be_piling_up():
+    full = unbroken(1_000) | {"cpu_us": {"broker": 950}}
+    between = {"between": {"seconds": 1, "cpu_s": 1}}
+    summary = summary_of(ONE_RATE, full, change=lambda window: window | between)
+    assert "may be piling up" in budget.recommendation(summary)
+
+
 def test_a_real_servers_background_work_pause_and_leak_are_recorded_and_drawn():
-    given = SHORT | {"seconds": 4, "rate": [199, 200]}
+    given = SHORT | {"seconds": 2, "blocks": 2, "rate": [199, 200]}
     runs = ztransport_bench.measure(servicer="mine:leaks_and_pauses", method="place", **given)
     sustained = next(window for window in runs.run.windows if "unbroken" in window)
     first, _, last = seconds = sustained["per_second"]
     assert sum(second["count"] for second in seconds) == sustained["count"]
     assert max(second["slowest_us"] for second in seconds) > 290_000
     assert last["memory_bytes"] - first["memory_bytes"] > 5e6
+    assert next(one for one in runs.run.windows if one["block"] == 1)["load"] == "open"
     page = (runs.run.path / "page.html").read_text()
     assert "Sustained load: TLS in the process at " in page
     assert "Background work" in page

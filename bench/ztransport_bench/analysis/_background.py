@@ -29,7 +29,7 @@ def of(windows: Sequence[Record], manifest: Record) -> float:
     """Return the share of the server's CPU time that fell between windows; 0 if it is ordinary."""
     short = [one for one in windows if "between" in one and not _tails.is_unbroken(one)]
     between_s = sum(one["between"]["cpu_s"] for one in short)
-    if between_s <= _ordinary_s(short, manifest):
+    if not short or between_s <= _ordinary_s(short, manifest):
         return 0.0
     within_s = sum((one["cpu_us"]["broker"] or 0) * one["count"] for one in short) / 1e6
     share: float = between_s / (between_s + within_s)

@@ -8,6 +8,7 @@ from ztransport_bench.analysis import _reasons
 from ztransport_bench.analysis._tails import Tail
 from ztransport_bench.analysis.decision import Evidence
 from ztransport_bench.analysis.statistics import Scene
+from ztransport_bench.analysis.validity import SATURATED_SHARE
 from ztransport_bench.report import words
 
 CUT = "Send a folder of files, which may repeat, or lower the rate."
@@ -45,6 +46,13 @@ def with_background(evidence: Evidence) -> Iterator[str]:
             f"Under sustained load, which includes the background work, the server CPU time for a "
             f"{evidence.sweep.noun[:-1]} was {words.listed(figures)}."
         )
+    loads = (load for trials in evidence.trials.values() for load in trials.sustained[:1])
+    if any(_fills_a_core(load.tail) for load in loads):
+        yield "That filled a core, so the work may be piling up: see the memory on the page."
+
+
+def _fills_a_core(tail: Tail) -> bool:
+    return (tail.server_cpu_us or 0) * tail.count / 1e6 >= SATURATED_SHARE * tail.seconds
 
 
 def _outcome(tail: Tail, failure: _reasons.Reason | None) -> str:

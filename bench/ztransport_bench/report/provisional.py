@@ -26,15 +26,15 @@ def text(run: Run) -> str:
     ]
     summary = st.summarise(replace(run, windows=_as_samples(windows or run.windows)))
     sweep = answer.main_sweep(summary)
+    notes = words.wrapped(" ".join(conditions._of_background(summary)))
     if not (closed := [scene for scene in summary.scenes if scene.rate is None]):
-        return f"{TITLE}\n{answer.of(summary).table_text()}"
+        return "\n".join([TITLE, answer.of(summary).table_text(), *notes])
     lines = [f"{TITLE} (± is the 95 % interval)"]
     asked = scenario.get("rates_asked")
     if sweep.stated and (not asked or sweep.stated.rate in asked):
         lines += [*answer._fitted(_workload_tables.latency(sweep)), ""]
     lines += answer._fitted(_workload_tables.throughput(closed, sweep))
-    for note in conditions._of_background(summary):
-        lines += words.wrapped(note)
+    lines += notes
     return "\n".join([*lines, *words.wrapped(_cores.sentences(run.manifest, closed))])
 
 

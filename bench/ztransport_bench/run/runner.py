@@ -131,6 +131,8 @@ class _Run:
         """The latest closed-loop throughput, by workload and variant."""
         self._latest: dict[str, Asked] = {}
         """The latest window of each variant."""
+        self._had_backlog = False
+        """Whether the calibration left the user's servers with work to do."""
         self._seed = record.manifest["seed"]
         self._pacing = Pacing(profile.lead)
         self._searches: list[Search] = []
@@ -142,7 +144,11 @@ class _Run:
         self._started = time.monotonic()
         if self._profile.opening_blocks:
             self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
-        self._measure_blocks(self._prepare(), is_opening=False)
+        schedule = self._prepare()
+        if self._profile.custom and not self.pair and self._session.has_backlog():
+            self._had_backlog = True
+            self._session.restart(self._generation)
+        self._measure_blocks(schedule, is_opening=False)
         if self.pair:
             self._await_background(self.pair)
 
@@ -171,10 +177,13 @@ class _Run:
             self.pair.earlier.append(self._sustained(place, is_before=True))
         self._record.append(self._sustained(place, is_before=False))
 
+    def _has_background(self) -> bool:
+        return self._had_backlog or _background.of(self._record.windows, self._record.manifest) > 0
+
     def _sustained(self, place: Place, *, is_before: bool) -> Record:
         peak = self._peak(place.cell)
         spec = _turns.of_side(self._schedule.unbroken(place, peak), is_before=is_before)
-        if self.pair or _background.of(self._record.windows, self._record.manifest):
+        if self.pair or self._has_background():
             # The tasks of the other variants would take its core, and its own would still work off
             # what the closed loops have left.
             self._session.isolate(spec.variant)
@@ -254,6 +263,8 @@ class _Run:
     def _measure_block(self, places: list[Place], later: list[list[Place]]) -> None:
         """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
+        if may_queue := not self.pair and self._has_background():
+            places = _lightest_first(places)
         due = self._started + (OPENING_S if self._profile.opening_blocks else PROVISIONAL_S)
         if not self._record.windows:  # even after a slow calibration, show more than one round
             due = max(due, time.monotonic() + FIRST_ROUNDS_S)
@@ -270,6 +281,8 @@ class _Run:
             self._pacing.measured(place, time.monotonic() - begun)
             self._left_s -= self._expected_s(place)
         self._left_s = left_s
+        if may_queue:  # A repeat would come after the closed loops.
+            return
         # A ladder and a pair are judged by all their windows, so a repeat would replace nothing.
         for _ in range(0 if self._profile.is_ladder or self.pair else REPEATS_MAX):
             disturbed = [
@@ -404,6 +417,16 @@ class _Run:
         if cell.rate is None and found["count"] and spec.variant != variants.REFERENCE:
             self._peaks[own] = found["count"] / found["seconds"] / spec.work.deliveries
         return found
+
+
+def _lightest_first(places: list[Place]) -> list[Place]:
+    """Order a block by load.
+
+    A server that replies before it works accepts more than it can do, and the windows after a
+    closed loop would measure that backlog.
+    """
+    ordered = sorted(places, key=lambda place: place.cell.rate or math.inf)
+    return [replace(place, order=old.order) for place, old in zip(ordered, places, strict=True)]
 
 
 def _cell(window: Record) -> Cell:
