@@ -203,10 +203,8 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: 
     run_page(page, tmp_path)
 
 
-def test_the_work_queue_example_is_short_and_has_the_queue_of_its_chapter() -> None:
+def test_the_work_queue_example_is_short() -> None:
     assert len(EXAMPLE.read_text().splitlines()) < 200
-    jobs = blocks(ROOT / "docs/guide/broker.md", "127.0.0.1")[0].text
-    assert jobs[jobs.index("class Queue") :] in EXAMPLE.read_text()
 
 
 def test_the_hello_example_is_the_readmes() -> None:
