@@ -8,8 +8,8 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
-from ztransport_bench.analysis import _capacity, statistics
-from ztransport_bench.analysis.decision import decide
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.decision import decide, next_sustained_rate
 from ztransport_bench.analysis.record import Run, RunDirectory
 from ztransport_bench.analysis.sweep import sweep_of
 from ztransport_bench.host.errors import BenchError, _WrongProtocol
@@ -120,7 +120,7 @@ def _near_capacity(summary: statistics.Summary, workload: str, variant: str) -> 
     trials = decide(summary, sweep=sweep_of(summary, workload))._evidence.trials.get(variant)
     if trials is None or len(trials.sustained) >= CHECKS_MAX:
         return None
-    return _capacity.next_check(trials)
+    return next_sustained_rate(trials)
 
 
 def _summary(record: RunDirectory) -> statistics.Summary:

@@ -202,6 +202,11 @@ def _needing_sustained_load(sweep: Sweep, candidates: list[str], choice: Choice)
     return choice.best[:1]
 
 
+def next_sustained_rate(trials: Trials) -> float | None:
+    """Return the rate of a variant's next sustained load in a search for capacity, if any."""
+    return _capacity.next_check(trials)
+
+
 def _next_sustained_loads(
     trials: Mapping[str, Trials], names: Sequence[str]
 ) -> list[tuple[str, float]]:
