@@ -145,8 +145,8 @@ class _Run:
         if self._profile.opening_blocks:
             self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
         schedule = self._prepare()
-        if self._profile.custom and not self.pair and self._session.has_backlog():
-            self._had_backlog = True
+        self._had_backlog = bool(self._profile.custom) and self._session.has_backlog()
+        if self._may_queue():
             self._session.restart(self._generation)
         self._measure_blocks(schedule, is_opening=False)
         if self.pair:
@@ -177,13 +177,16 @@ class _Run:
             self.pair.earlier.append(self._sustained(place, is_before=True))
         self._record.append(self._sustained(place, is_before=False))
 
-    def _has_background(self) -> bool:
-        return self._had_backlog or _background.of(self._record.windows, self._record.manifest) > 0
+    def _may_queue(self) -> bool:
+        """Whether a server may work after its replies. A pair assumes so, to treat both alike."""
+        if self.pair or self._had_backlog:
+            return True
+        return _background.of(self._record.windows, self._record.manifest) > 0
 
     def _sustained(self, place: Place, *, is_before: bool) -> Record:
         peak = self._peak(place.cell)
         spec = _turns.of_side(self._schedule.unbroken(place, peak), is_before=is_before)
-        if self.pair or self._has_background():
+        if self._may_queue():
             # The tasks of the other variants would take its core, and its own would still work off
             # what the closed loops have left.
             self._session.isolate(spec.variant)
@@ -263,7 +266,7 @@ class _Run:
     def _measure_block(self, places: list[Place], later: list[list[Place]]) -> None:
         """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
-        if may_queue := not self.pair and self._has_background():
+        if may_queue := self._may_queue():
             places = _lightest_first(places)
         due = self._started + (OPENING_S if self._profile.opening_blocks else PROVISIONAL_S)
         if not self._record.windows:  # even after a slow calibration, show more than one round
@@ -283,8 +286,8 @@ class _Run:
         self._left_s = left_s
         if may_queue:  # A repeat would come after the closed loops.
             return
-        # A ladder and a pair are judged by all their windows, so a repeat would replace nothing.
-        for _ in range(0 if self._profile.is_ladder or self.pair else REPEATS_MAX):
+        # A ladder judges a rate by all its requests, so a repeat would replace nothing.
+        for _ in range(0 if self._profile.is_ladder else REPEATS_MAX):
             disturbed = [
                 place
                 for place in disturbed
@@ -324,7 +327,6 @@ class _Run:
         self._searches = [Search(part, name, record.manifest, **own) for name, own in plans.items()]
         if self.pair:
             self.pair.update()
-            self._generation += 1  # The first block must not inherit the calibration's backlog.
         return Schedule(part, found, self._scenario["sweeps"], self._seed)
 
     @property

@@ -60,8 +60,7 @@ class Schedule:
 
         One closed-loop round comes first, because an open loop needs the peak throughput. One rate
         follows at once, so that the first answer has it. A rate that may overload a variant comes
-        last, so that its backlog spoils no other load. With `--before`, the rate comes first,
-        because it would be charged with the background work that a closed loop leaves.
+        last, so that its backlog spoils no other load.
         """
         profile, least = self._profile, self._calibrations[name].least_rate
         names = {*self._variants[name], *[variants.REFERENCE.name] * profile._has_reference}
@@ -72,12 +71,11 @@ class Schedule:
 
         rates = self._sweeps.get(name, ()) if block in profile.open_blocks_of(name) else ()
         early = [rate for rate in rates if rate in (profile.rates or rates) and rate < least][:1]
-        opening = 0 if profile._before else 1
         if profile.closed_s:
-            yield Series(name, None, opening, names, [block])
+            yield Series(name, None, 1, names, [block])
         yield from map(series, early)
         if profile.closed_s:
-            yield series(None, first_round=opening)
+            yield series(None, first_round=1)
         yield from (series(rate) for rate in rates if rate not in early)
 
     def is_only_window(self, cell: Cell) -> bool:
