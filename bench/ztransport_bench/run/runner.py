@@ -10,23 +10,22 @@ from itertools import chain, groupby, pairwise, product
 from pathlib import Path
 
 from ztransport_bench.analysis import _background, statistics, validity
-from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.analysis.intervals import BLOCKS_MIN
-from ztransport_bench.analysis.record import SCHEMA_VERSION, Record, RunDirectory, timestamp
+from ztransport_bench.analysis.record import Record, RunDirectory, timestamp
 from ztransport_bench.host import environment, tls_settings
-from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run import _search, _turns, calibration, manifest
 from ztransport_bench.run._pacing import Pacing
 from ztransport_bench.run._pair import Pair
 from ztransport_bench.run._search import Search
+from ztransport_bench.run._window import faults, window
 from ztransport_bench.run.blocks import OPEN, Cell, Place
 from ztransport_bench.run.calibration import Calibration, Calibrator
-from ztransport_bench.run.driver import Asked, Measured
+from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.hosts import Hosts
 from ztransport_bench.run.schedule import Schedule
-from ztransport_bench.run.session import Outcome, Session
+from ztransport_bench.run.session import Session
 
 __all__ = ["faults", "run", "window"]
 
@@ -433,72 +432,3 @@ def _lightest_first(places: list[Place]) -> list[Place]:
 
 def _cell(window: Record) -> Cell:
     return Cell(window["variant"], window["workload"], window["load"], window["rate_asked"])
-
-
-def window(place: Place, spec: Asked, started_at: str, outcome: Outcome) -> Record:
-    """Build the stored JSON object for one measurement window, including its validity."""
-    cell, measured = place.cell, outcome.measured
-    reasons = [*outcome.mishaps, *(faults(spec, measured) if measured else [])]
-    return {
-        "schema_version": SCHEMA_VERSION,
-        "block": place.block,
-        "round": place.round,
-        "order": place.order,
-        "variant": cell.variant,
-        "workload": cell.workload,
-        "load": cell.load,
-        "rate_asked": spec.rate,
-        "seconds_asked": spec.seconds * (measured.share if measured else 1),
-        "in_flight": spec.work.in_flight if spec.rate is None else None,
-        "generation": outcome.generation,
-        "started_at": started_at,
-        "valid": not reasons,
-        "reasons": reasons,
-        **(_numbers(measured) if measured else unmeasured()),
-        **({"per_second": _per_second(measured)} if measured and spec.is_sustained else {}),
-        # An external target's CPU time is unknown, and the load generator's alone would be mistaken
-        # for the total.
-        **({"cpu_us": unmeasured()["cpu_us"]} if spec.variant.target else {}),
-    }
-
-
-def faults(spec: Asked, measured: Measured) -> list[str]:
-    """List the reasons why a measurement is invalid; the module `validity` has the rules."""
-    delays = decoded(measured.said, "send_delay") if spec.rate else None
-    p99_ns = delays.value_at(0.99) if delays else 0
-    expected = None if spec.variant.dialled == variants.PLAIN else measured.expected
-    spent = measured.spent
-    # Ignore the load of other programs: an external target on this machine would count as such.
-    if spec.variant.target is not None:
-        expected, spent = measured.said["negotiated"], replace(spent, foreign_share=0.0)
-    return validity.faults(spec.rate, measured.said, spent, p99_ns, expected)
-
-
-def _per_second(measured: Measured) -> list[Record]:
-    memory = dict(enumerate(measured.memory_bytes))
-    seconds = enumerate(measured.said.get("per_second", ()))
-    return [{**second, "memory_bytes": memory.get(number) or None} for number, second in seconds]
-
-
-def _numbers(measured: Measured) -> Record:
-    result, spent = measured.said, measured.spent
-    return {
-        "count": result["completed"],
-        "sent": result["sent"],
-        "rejected": result["rejected"],
-        "shed": result["shed"],
-        "bytes": result["bytes"],
-        "seconds": result["seconds"],
-        "errors": result["errors"],
-        **({"statuses": result["statuses"]} if result.get("statuses") else {}),
-        "in_flight_capped": result["in_flight_capped"],
-        "cpu_us": spent.cpu_us_per(result["completed"]),
-        **({"between": measured.between} if measured.between else {}),
-        "steal_share": round(spent.steal_share, 4),
-        "foreign_share": spent.foreign_share,
-        "generator_busy_share": round(spent.generator_busy_share, 4),
-        "client_busy_share": round(spent.client_busy_share, 4),
-        "server_busy_share": round(spent.server_busy_share, 4),
-        "negotiated": result["negotiated"],
-        "histograms": result["histograms"],
-    }
