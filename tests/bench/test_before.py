@@ -121,7 +121,7 @@ def test_both_sides_get_the_same_messages_and_new_processes_in_each_block(top, c
     assert len({*bodies[0]} & {*bodies[1]}) >= sum(at_rate[0]) > 0
     assert [len({*logged(top, name, 1)}) for name in ("tls-before", "tls")] == [3, 3]
     assert (old.manifest["complete"], new.manifest["complete"]) == (True, True)
-    assert "identical" not in answer(top)
+    assert not re.search("identical|different data", answer(top))
     assert cli.main(["compare", str(old.path), str(new.path), "--threshold", "100"]) == 0
     assert "took turns" in capsys.readouterr().out
 
@@ -135,10 +135,12 @@ def test_a_revision_is_unpacked_whole_and_the_repository_stays_as_it_was(top):
     commit(top / "new/src")  # a submodule
     commit(top / "new")
     write(top / "new/src/shop/__init__.py", "VERSION = b'edited'\n")
+    write(top / "logs/tls", "edited 0 0\n" * 10_000)
     was = files()
     old, new = measured(top, before="HEAD")
     assert (versions(top), files()) == (["new", "edited"], was)
     assert [run.manifest["pair"]["commit_is_dirty"] for run in (old, new)] == [False, True]
+    assert "began with different data, in files of 0 and 110,000 bytes" in answer(top)
     assert f"Before: HEAD ({old.manifest['pair']['commit'][:7]})" in answer(top)
 
 
@@ -192,6 +194,7 @@ def test_a_checkouts_environment_needs_only_ztransport_and_is_recorded(top):
     [
         ("new/main", "new", "", "main"),
         ("old", "old/feature", "", ".."),
+        ("old", "new", "", "../old/orders.py:other"),
         ("old", "new", "service", "../../old"),
         ("old", "new", "service", "../../old/service"),
     ],
@@ -202,6 +205,7 @@ def test_checkouts_may_be_nested_and_the_run_in_a_subfolder(
     for name, place in (("old", old), ("new", new)):
         (top / name).rename(top / place)
         os.renames(top / place / "orders.py", top / place / directory / "orders.py")
+        (top / place / "orders.py").touch()  # an unrelated file of the same name, or the handler's
     monkeypatch.chdir(top / new / directory)
     monkeypatch.setenv("PYTHONPATH", str(top / new / "src"))
     trial(before)
@@ -310,6 +314,13 @@ def test_a_toml_file_names_the_earlier_code_from_its_own_folder(top, monkeypatch
     before = profile_of(read(Path("new/run.toml")))._before
     assert before.name.startswith(name)
     assert before.handler.paths == (str(top / "new"),)
+
+
+def test_a_branch_wins_over_a_package_of_its_name(top):
+    commit(top / "new")
+    git("branch", "src")
+    assert job(top, before="src").profile._before.commit
+    assert job(top, before="./src").profile._before.folder == top / "new/src"
 
 
 def test_an_interrupted_run_fails_the_gate_and_resumes_only_with_the_same_earlier_code(top):

@@ -25,6 +25,8 @@ EARLIER_BACKGROUND = "earlier background"
 """The reason to distrust one that is worse."""
 BACKGROUND_NOISE = 1.25
 """Background work is judged by a single block, in which equal tasks can differ by this factor."""
+STORAGE_FACTOR, STORAGE_BYTES = 1.1, 32 << 10
+"""Another schema or format can explain this much between files with the same data."""
 REFUSAL_DEVIATIONS = 3
 """More refusals than this many standard deviations are not chance."""
 
@@ -66,6 +68,15 @@ def changes(title: str, sides: Sequence[Side], *, with_cpu: bool) -> Iterator[Ch
             if (ratio := new.over(old, own)) and (a := _level(old, own)):
                 stalled = _changes._stalled_us(a, after) if metric == st.P99 else 0.0
                 yield Change(title, after.variant, metric, a, a * ratio.median, ratio, 0.0, stalled)
+
+
+def unequal_storage(*manifests: Record) -> list[int]:
+    """Return the bytes that each side began with, if they differ clearly.
+
+    A revision begins without files, whereas the working tree keeps those of earlier runs.
+    """
+    sizes = [manifest["pair"].get("stored_bytes", 0) for manifest in manifests]
+    return sizes if max(sizes) > STORAGE_FACTOR * min(sizes) + STORAGE_BYTES else []
 
 
 def lacks_idle_time(pairs: Sequence[Sequence[Side]]) -> bool:

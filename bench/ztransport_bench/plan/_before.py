@@ -39,7 +39,7 @@ class Before:
 def anchored(given: object, directory: Path) -> object:
     """Make a TOML file's folder or function relative to that file, and leave a revision alone."""
     path = directory / Path(str(given)).expanduser()
-    return path if given and (path.is_dir() or ":" in path.name) else given
+    return path if given and (_is_folder(str(given), directory) or ":" in path.name) else given
 
 
 def parsed(given: Given, new: Handler, base: Path) -> Before:
@@ -48,13 +48,29 @@ def parsed(given: Given, new: Handler, base: Path) -> Before:
         return _of_function(handlers.of_function(given, new.loop, OPTION), new)
     text = str(given)
     path, same = Path(text).expanduser(), replace(new, source=None, pickled=None)
-    if text and path.is_dir():
+    if text and _is_folder(text, Path()):
         return Before(text, same, base.resolve(), folder=path.resolve())
     if ":" in path.name:
-        return _of_function(handlers.named(path.name, path.parent, new.loop, OPTION), new)
+        found = _of_function(handlers.named(path.name, path.parent, new.loop, OPTION), new)
+        root = found.handler.paths[0]
+        if found.handler.module != new.module or root in new.paths:
+            return found
+        # The same module in another folder is part of a checkout.
+        return Before(text, replace(same, name=found.name), base.resolve(), folder=Path(root))
     repository, commit = _revision(text, base)
     name = commit[:7] if commit.startswith(text) else f"{text} ({commit[:7]})"
     return Before(name, same, repository, commit=commit)
+
+
+def _is_folder(text: str, directory: Path) -> bool:
+    """Whether a name means a folder. A branch wins over a package of the project with its name."""
+    if not (directory / Path(text).expanduser()).is_dir():
+        return False
+    return not (_commit(text, directory) and _git.output(directory, "ls-files", "--", f"{text}/"))
+
+
+def _commit(text: str, folder: Path) -> str | None:
+    return _git.output(folder, "rev-parse", "--verify", "--end-of-options", f"{text}^{{commit}}")
 
 
 def _of_function(function: Handler, new: Handler) -> Before:
@@ -68,8 +84,7 @@ def _revision(text: str, base: Path) -> tuple[Path, str]:
         repository = Path(_git.run(base, "rev-parse", "--show-toplevel")).resolve()
     except BenchError as error:
         raise BenchError(f"{unknown} ({error}): check the path, or run in the repository") from None
-    verify = "rev-parse", "--verify", "--end-of-options", f"{text}^{{commit}}"
-    if commit := _git.output(repository, *verify):
+    if commit := _commit(text, repository):
         return repository, commit
     raise BenchError(f"{unknown}: check the name, and in a shallow clone fetch that commit")
 

@@ -113,19 +113,24 @@ def answer_of(run: Run, summary: Summary) -> Answer:
         usual,
         recommendation=found.sentence(),
         sections=[Section(found.table(), budget)],
-        caption=" ".join([caption, *notes(new), *answer._outcomes(summary, summary.scenes)]),
+        caption=" ".join([caption, *notes(old, new), *answer._outcomes(summary, summary.scenes)]),
         notes=[*filter(None, [found.runs[0].cut]), *usual.notes],
     )
 
 
-def notes(manifest: Record) -> Iterator[str]:
+def notes(old: Record, new: Record) -> Iterator[str]:
     """Name what can make the two sides differ less, or more, than their code does."""
-    pair = manifest["pair"]
+    pair = new["pair"]
     if pair.get("is_identical"):
         yield "Both sides imported identical code."
     elif shared := pair.get("shared_modules"):
         names = [*shared[:SHARED_SHOWN], *["others"] * (len(shared) > SHARED_SHOWN)]
         yield f"Both sides import the same {words.listed(names)}, so a change there cannot show."
+    if sizes := _pairs.unequal_storage(old, new):
+        yield (
+            "The sides began with different data, in files of {:,} and {:,} bytes: remove what "
+            "earlier runs have stored, and measure again."
+        ).format(*sizes)
     if pair.get("file_systems_differ"):
         yield (
             "The checkouts are on different file systems. If your code writes files there, name a "

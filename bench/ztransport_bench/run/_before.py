@@ -21,8 +21,8 @@ from ztransport_bench.plan.handler import Handler, _root_of
 from ztransport_bench.plan.workloads import Profile
 
 _REMEDY = (
-    "Both sides get the same messages, so give each its own storage with BENCH_VARIANT. A revision "
-    "has only the files that Git tracks: if your code needs others, name a checkout."
+    "If it fails only here: both sides get the same messages, so give each its own storage with "
+    "BENCH_VARIANT. A revision has only the files that Git tracks; for others, name a checkout."
 )
 
 
@@ -95,10 +95,16 @@ def _matching_folder(base: Path, earlier: Path, new: Handler) -> Path:
     """Return the folder that has the handler's file at the same place as `earlier` has it."""
     if (file := _files(new).get(new.module)) is None or is_installed(file):
         return base
-    for folder in filter(file.is_relative_to, (base, *base.parents, *file.parents)):
-        if (own := earlier / file.relative_to(folder)).exists() and own != file:
-            return folder
-    return base
+    places = {folder: earlier / file.relative_to(folder) for folder in file.parents}
+    matching = (folder for folder, own in places.items() if own.exists() and own != file)
+    # Files of one name may lie at several depths, such as app.py and service/app.py.
+    return max(matching, key=lambda folder: _likeness(folder, earlier), default=base)
+
+
+def _likeness(*folders: Path) -> float:
+    """Return the share of two folders' entries that both have."""
+    first, second = ({entry.name for entry in folder.glob("*")} for folder in folders)
+    return len(first & second) / len(first | second)
 
 
 def _files(handler: Handler) -> dict[str, Path]:

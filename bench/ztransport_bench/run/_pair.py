@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+
+import psutil
 
 from ztransport_bench.analysis._pairs import AFTER, BEFORE
 from ztransport_bench.analysis.record import MANIFEST, WINDOWS, Record, RunDirectory, open_run
@@ -15,6 +18,7 @@ from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.run import calibration, manifest
 from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.driver import KEPT_WARM_UP_SHARE
+from ztransport_bench.run.stack import Stack
 
 
 class Pair:
@@ -32,6 +36,15 @@ class Pair:
             _remove_unpaired(path)
             self.earlier = RunDirectory.create(path, self._manifest())
         self.update()
+
+    def note_storage(self, stacks: Iterable[Stack]) -> None:
+        """Keep the size of the files that each side's servers have opened for writing."""
+        files: dict[str, dict[str, int]] = {BEFORE: {}, AFTER: {}}
+        for stack in stacks:
+            for pid in stack.pids_of(self._work.via).get("broker", ()):
+                files[BEFORE if stack.variant._is_before else AFTER] |= _written_files(pid)
+        for side, sizes in files.items():
+            self._sides[side]["stored_bytes"] = sum(sizes.values())
 
     def note_idle(self, variant: str, spent: Record | None, *, is_before: bool) -> None:
         """Keep what a side's server did in the wait after the last block."""
@@ -54,6 +67,13 @@ class Pair:
             | {"custom": manifest._described(self._work), "titles": titles},
             "pair": self._sides[BEFORE],
         }
+
+
+def _written_files(pid: int) -> dict[str, int]:
+    with suppress(psutil.Error, OSError):
+        files = (one for one in psutil.Process(pid).open_files() if one.mode != "r" and one.fd > 2)
+        return {one.path: Path(one.path).stat().st_size for one in files}
+    return {}
 
 
 def _remove_unpaired(path: Path) -> None:

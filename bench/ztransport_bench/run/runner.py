@@ -307,6 +307,8 @@ class _Run:
         new = [one for one in part.all_variants if one not in self._verified]
         self._progress(f"starting {len({one.name for one in new})} variants")
         session.begin(self._generation, new)
+        if self.pair:
+            self.pair.note_storage(session.hosts.broker.stacks.values())
         self._verified.update(new)
         self._profile, part = (one.skipping(session.skipped) for one in (self._profile, part))
         tls = {"certificate": tls_settings.certificate(session.pems["chain"]), "hops": session.hops}
