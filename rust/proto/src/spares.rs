@@ -61,7 +61,8 @@ mod tests {
         let mut spares = Spares::default();
         let given = spares.share(vec![7; 1_000], Time::ZERO);
         let address = given.as_ptr();
-        assert_ne!(spares.take(1_000).as_ptr(), address);
+        let other = spares.take(1_000);
+        assert_ne!(other.as_ptr(), address);
         drop(given);
         let again = spares.take(1_000);
         assert_eq!((again.as_ptr(), again.len()), (address, 0));
