@@ -74,7 +74,7 @@ class Site:
         for back in self.backs:
             back.server = back.server if stop is not self._stop else None
 
-    def begin(self, outage):
+    def begin(self, outage):  # noqa: C901 - a flat table
         match outage:
             case "dead":
                 self.fronts[0].cut()
@@ -93,6 +93,8 @@ class Site:
                 self._stop.set()
             case "old":  # The other gateway answers probes by itself, as in 0.8.0.
                 self._last_gateway.node._handle("zt/probe", lambda _: b"", False)
+            case "failing":  # The other gateway still passes probes.
+                self._last_gateway.node.handle("publish", lambda _: 1 / 0)
             case "slow handler":
                 self._broker.node.handle("publish", self._reply_slowly)
 
@@ -194,6 +196,8 @@ BOUNDS = {
     ("restarted broker", "bursts"): Result(),
     ("restarted broker", "busy"): Result(late=math.inf),
     ("far, paused broker", "steady"): Result(late=150),
+    # The calls that have waited for the far gateway's last replies move together.
+    ("far, failing", "steady"): Result(lost=30, late=math.inf),
     ("old, paused broker", "steady"): Result(),
     ("slow handler", "steady"): Result(),
 }

@@ -58,10 +58,15 @@ def test_a_gateway_that_has_left_the_group_is_forgotten():
     assert not compare(paths, 1, a=0.001)
 
 
-def test_a_path_stays_good_if_its_gateway_is_ejected_for_another_broker():
-    paths, gateway = Paths(), Endpoint("a")
-    assert not paths.has_good([gateway])
-    gateway.is_connected = gateway.is_ejected = True
-    assert paths.has_good([gateway])
-    paths.avoided[gateway] = 0
-    assert not paths.has_good([gateway])
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_an_ejected_gateway_beats_a_broken_path_but_not_a_slow_one(is_answered):
+    paths, (near, far) = Paths(), (both := [Endpoint("near"), Endpoint("far")])
+    near.is_connected = far.is_connected = True
+    paths.compare(both, 0)
+    paths.ended(near, 0, 0.001, is_answered=True)
+    paths.ended(far, 0, 0.2, is_answered=is_answered)
+    assert [*paths.worse(both)] == [far]
+    near.is_ejected = True
+    assert [*paths.worse(both)] == ([] if is_answered else [far])
+    near.is_connected = False
+    assert not paths.worse(both)

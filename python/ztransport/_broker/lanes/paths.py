@@ -32,6 +32,8 @@ class Paths:
     def __init__(self) -> None:
         self.avoided: dict[Replica, float] = {}
         """The gateways that have refused the lane or fallen behind, and since when."""
+        self._broken: set[Replica] = set()
+        """The gateways whose last probe has not reached the broker."""
         self.probed: dict[Replica, float] = {}
         """The start of each outstanding probe."""
         self.compared_at = -math.inf
@@ -41,6 +43,7 @@ class Paths:
     def compare(self, replicas: Collection[Replica], now: float) -> list[Replica]:
         """Begin a comparison of the connected gateways, and return those that need a probe."""
         self.avoided = {one: at for one, at in self.avoided.items() if one in replicas}
+        self._broken.intersection_update(replicas)
         self.probed = {one: at for one, at in self.probed.items() if now - at < PATIENCE_SECONDS}
         due = [one for one in replicas if one not in self.probed]
         self.probed.update(dict.fromkeys(due, now))
@@ -57,7 +60,9 @@ class Paths:
         elif not is_answered:
             self.avoided.setdefault(replica, now)
         if not is_answered:
+            self._broken.add(replica)
             return
+        self._broken.discard(replica)
         if began > self._best_began:
             self._best_began, self._best_ended = began, now
             self.avoided = dict.fromkeys(self.probed, now) | self.avoided
@@ -69,9 +74,16 @@ class Paths:
         if replica not in self.avoided:
             self.avoided.clear()
 
-    def has_good(self, replicas: Collection[Replica]) -> bool:
-        """Whether any path is good. Its gateway may be ejected for the path to another broker."""
-        return any(one.is_connected and one not in self.avoided for one in replicas)
+    def worse(self, replicas: Collection[Replica]) -> Collection[Replica]:
+        """Return the gateways to leave for a better one.
+
+        An ejected gateway may pass probes and fail calls, so it does not beat a slow path. It beats
+        a broken one, because the cause may be its path to another broker.
+        """
+        good = [one for one in replicas if one.is_connected and one not in self.avoided]
+        if any(not one.is_ejected for one in good):
+            return self.avoided
+        return self._broken.intersection(self.avoided) if good else ()
 
     def seconds_behind(self, replica: Replica, active_at: float) -> float:
         """Return for how long the broker has answered elsewhere since a path was last active."""
