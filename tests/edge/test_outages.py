@@ -219,6 +219,14 @@ def test_idle_streams_do_not_keep_a_frozen_server_in_service():
     assert left_at < 13.1
 
 
+def test_the_acknowledgements_of_a_proxy_do_not_delay_an_ejection(monkeypatch):
+    each_second = property(lambda connection: connection._loop.now() % 1 < 0.01)
+    monkeypatch.setattr("tests.support.outages.Connection._has_unread_input", each_second)
+    found = simulate(edge, Situation({0.5: State(is_frozen=True)}), Row(True, 1, 0.5), "few")
+    (left_at,) = found.changes["a"]
+    assert left_at < 8.1
+
+
 def test_a_server_returns_as_soon_after_each_outage_as_after_the_first():
     found = simulate(group, SITUATIONS["repeated outages"], Row(True, 1, 0.5), "few")
     ends = [at for at, state in REPEATED.items() if state == HEALTHY]

@@ -343,6 +343,11 @@ class Pool:
             return None
         found = await check.result(peer, seconds)
         if found == "serving" and check.is_outstanding:
+            # This wait ends as a probe is due, whose unread acknowledgement would void the verdict.
+            if peer._has_unread_input:
+                await self.sleep(POLL_SECONDS)
+            if not check.is_outstanding:
+                return None
             replica.poll_streams(self.now())
             self._cancel_if_lost(replica, check)
             found = verdicts.while_unanswered(self, replica)
