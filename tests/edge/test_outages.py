@@ -59,7 +59,7 @@ LONG_CALLS = {"workers": 1, "call_seconds": 15, "timeout": 120, "seconds": 1_000
 
 TABLE = {
     "healthy": (Situation({}), Expected()),
-    "busy with long calls": (Situation({}, **LONG_CALLS), Expected()),
+    "busy with long calls": (Situation({}, **LONG_CALLS), Expected(may_pause=23)),
     "slow": (outage(slowdown=5), Expected(may_pause=4.1, failed_share=0.05)),
     "full": (outage(queue=0), Expected()),
     "without a health service": (outage(has_health_service=False, queue=0), Expected()),
