@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
-import time
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -19,7 +18,6 @@ from ztransport._errors import (
     Error,
 )
 from ztransport._group import health, verdicts
-from ztransport._group.balancer import Balancer
 from ztransport._group.replica import Replica, described
 from ztransport._group.retries import RetryBudget
 from ztransport._ztransport import Notifier
@@ -30,7 +28,6 @@ if TYPE_CHECKING:
     from ztransport._core.node import Node
     from ztransport._core.peer import Peer
     from ztransport._group.replica import Target
-    from ztransport._log import Log
     from ztransport._types import Metadata
     from ztransport.config import GroupProtocol
 
@@ -83,7 +80,7 @@ class Tasks:
             await _outlast(self._node, self._ended, seconds)
 
 
-class Pool:
+class Pool(verdicts.ReplicaSet):
     """Keeps one connection to each replica of a group.
 
     It does not use the node's pooled connections, which hold calls back while they reconnect. An
@@ -94,34 +91,17 @@ class Pool:
     """
 
     def __init__(self, node: Node, name: str, protocol: GroupProtocol = "zt/1") -> None:
-        self.node = node
+        name = _unused(name, {pool.name for pool in pools_of(node)})
+        super().__init__(node, name, Notifier(node.engine), is_grpc=protocol == "grpc")
         self.protocol: GroupProtocol = protocol
-        self.is_grpc = protocol == "grpc"
         self.check_metadata: Callable[[], Metadata | None] = lambda: None
         """Returns the metadata for a health check."""
-        self.log: Log | None = node._log
-        """The log for outages and ejections; `None` if the pool's owner logs them itself."""
-        self.is_shared = False
-        """Whether the calls are those of other programs, as at the edge. Their failures then eject
-        no replica, because any client could cause them.
-        """
-        self.is_upstream_error: Callable[[Error], bool] = lambda _: False
-        """Whether an error may be that of a server behind the peer, and so ejects nobody."""
         self.connections_max = 1
         """The most connections to one replica that `widen` opens, the first one included."""
-        self.name: str = _unused(name, {pool.name for pool in pools_of(node)})
-        self.is_real_time = node._driver.is_real_time()
-        self.now = time.monotonic if self.is_real_time else node._driver.now
-        self.replicas: dict[str, Replica] = {}
-        self.balancer: Balancer[Replica] = Balancer(self._log_restoration)
         self.budget = RetryBudget(self.now())
         self.tasks = Tasks(node)
         self.cancelled: list[Callable[[], None]] = []
         """The functions that restart the tasks which the program has cancelled."""
-        self.changed = Notifier(node.engine)
-        """Wakes its waiters when a dial ends, the replicas or their health change, or the pool
-        closes.
-        """
         self.source_error = ""
         self.running = 0
         """The calls of the group that have not returned, in any attempt or between two."""
@@ -294,17 +274,6 @@ class Pool:
         self.disconnected(replica)
         raise self.unreachable(replica)
 
-    def log_ejection(self, replica: Replica, reason: str) -> None:
-        """Log that a replica has left the service."""
-        if self.log is not None:
-            with suppress(Exception):  # Log handlers are application code, and may raise.
-                self.log.ejected(self.name, replica.name, reason)
-
-    def _log_restoration(self, replica: Replica) -> None:
-        if self.log is not None and not replica.is_removed:
-            with suppress(Exception):  # Log handlers are application code, and may raise.
-                self.log.restored(self.name, replica.name)
-
     def probe(self, replica: Replica) -> None:
         """Check in the background that a peer's event loop responds; if not, stop using it."""
         if replica.is_connected and not replica.is_probed and not self.is_grpc:
@@ -342,12 +311,11 @@ class Pool:
         if (check := replica.check) is None:
             return None
         found = await check.result(peer, seconds)
+        if found == "serving" and check.is_outstanding and peer._has_unread_input:
+            # That wait ends as a probe is due, whose unread acknowledgement would void the verdict.
+            await self.sleep(POLL_SECONDS)
+            found = found if replica.check is check else None
         if found == "serving" and check.is_outstanding:
-            # This wait ends as a probe is due, whose unread acknowledgement would void the verdict.
-            if peer._has_unread_input:
-                await self.sleep(POLL_SECONDS)
-            if not check.is_outstanding:
-                return None
             replica.poll_streams(self.now())
             self._cancel_if_lost(replica, check)
             found = verdicts.while_unanswered(self, replica)
@@ -434,12 +402,6 @@ class Pool:
         peer = self.node._new_peer(address, False, self.protocol, server_name, "", renews=True)
         self._peers.add(peer)
         return peer
-
-    def disconnected(self, replica: Replica) -> None:
-        """Give a replica no calls until it has a new connection."""
-        if replica.is_connected:
-            self.balancer.disconnected(replica)
-            replica.is_pending = True
 
     async def _keep_connected(self, replica: Replica) -> None:
         """Dial a replica, and again whenever its connection ends, until it is removed."""

@@ -5,6 +5,9 @@ Groups, publishers and the edge only report here, and then read the verdict from
 
 from __future__ import annotations
 
+import time
+from abc import ABC, abstractmethod
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import (
@@ -18,11 +21,15 @@ from ztransport._errors import (
     ShuttingDown,
 )
 from ztransport._group import health
-from ztransport._group.balancer import FAILURES_MAX, trim
+from ztransport._group.balancer import FAILURES_MAX, Balancer, trim
 from ztransport._group.replica import Replica, described
 
 if TYPE_CHECKING:
-    from ztransport._group.pool import Pool
+    from collections.abc import Callable
+
+    from ztransport._core.node import Node
+    from ztransport._log import Log
+    from ztransport._ztransport import Notifier
 
 PEER_FAILURES: Final = (ConnectionLost, DeadlineExceeded, HandlerFailure, Overloaded, ShuttingDown)
 """Errors that count against a peer's health. Any other error is blamed on the call, not the peer.
@@ -35,8 +42,52 @@ SUSPICION_MAX: Final = 4
 """Limit of `Replica.suspicion`, so that a few successes end it."""
 
 
+class ReplicaSet(ABC):
+    """The state that verdicts read and change. The pool adds the connections."""
+
+    def __init__(self, node: Node, name: str, changed: Notifier, *, is_grpc: bool) -> None:
+        self.node, self.name, self.is_grpc = node, name, is_grpc
+        self.log: Log | None = node._log
+        """The log for outages and ejections; `None` if the pool's owner logs them itself."""
+        self.is_shared = False
+        """Whether the calls are those of other programs, as at the edge. Their failures then eject
+        no replica, because any client could cause them.
+        """
+        self.is_upstream_error: Callable[[Error], bool] = lambda _: False
+        """Whether an error may be that of a server behind the peer, and so ejects nobody."""
+        self.is_real_time = node._driver.is_real_time()
+        self.now = time.monotonic if self.is_real_time else node._driver.now
+        self.replicas: dict[str, Replica] = {}
+        self.balancer: Balancer[Replica] = Balancer(self._log_restoration)
+        self.changed = changed
+        """Wakes its waiters when a dial ends, the replicas or their health change, or the pool
+        closes.
+        """
+
+    @abstractmethod
+    def probe(self, replica: Replica) -> None:
+        """Check in the background that a peer responds."""
+
+    def disconnected(self, replica: Replica) -> None:
+        """Give a replica no calls until it has a new connection."""
+        if replica.is_connected:
+            self.balancer.disconnected(replica)
+            replica.is_pending = True
+
+    def log_ejection(self, replica: Replica, reason: str) -> None:
+        """Log that a replica has left the service."""
+        if self.log is not None:
+            with suppress(Exception):  # Log handlers are application code, and may raise.
+                self.log.ejected(self.name, replica.name, reason)
+
+    def _log_restoration(self, replica: Replica) -> None:
+        if self.log is not None and not replica.is_removed:
+            with suppress(Exception):  # Log handlers are application code, and may raise.
+                self.log.restored(self.name, replica.name)
+
+
 def report(
-    pool: Pool,
+    pool: ReplicaSet,
     replica: Replica,
     error: BaseException | None,
     subject: str = "",
@@ -64,14 +115,16 @@ def report(
         _count_error(pool, replica, error)
 
 
-def answered(pool: Pool, replica: Replica) -> None:
+def answered(pool: ReplicaSet, replica: Replica) -> None:
     """Record a call's result or first message, which show that a server has accepted the call."""
     if replica.health == "stalled":  # An unavailable server may only be finishing its old calls.
         checked(pool, replica, "serving")
     replica.activity.answered_at, replica.activity.risks_calls = pool.now(), False
 
 
-def _raise_suspicion(pool: Pool, replica: Replica, error: Error, subject: str, who: object) -> None:
+def _raise_suspicion(
+    pool: ReplicaSet, replica: Replica, error: Error, subject: str, who: object
+) -> None:
     suspicion, weight = replica.suspicion, 0.0
     if health.status_of(error) in _REJECTIONS and not pool.is_shared:
         # Rejections count only in a long run, while another server accepts such calls.
@@ -92,7 +145,7 @@ def _lower_suspicion(replica: Replica, subject: str, caller: object) -> None:
         replica.suspicion[subject] = level - 1
 
 
-def _count_error(pool: Pool, replica: Replica, error: Error) -> None:
+def _count_error(pool: ReplicaSet, replica: Replica, error: Error) -> None:
     if isinstance(error, Rejected) and not error.retry_safe:
         # A rejection comes from the application, so the peer works.
         pool.balancer.succeeded(replica)
@@ -114,13 +167,13 @@ def _count_error(pool: Pool, replica: Replica, error: Error) -> None:
         count_failure(pool, replica, error)
 
 
-def overtaken(pool: Pool, replica: Replica) -> None:
+def overtaken(pool: ReplicaSet, replica: Replica) -> None:
     """Eject a proxy that owes replies although the server behind it answers through another."""
     replica.note_error(error := DeadlineExceeded("its server answers only through other peers"))
     count_failure(pool, replica, error)
 
 
-def is_blameless(pool: Pool, error: Error) -> bool:
+def is_blameless(pool: ReplicaSet, error: Error) -> bool:
     """Whether an error is a `ShuttingDown` that says nothing about the peer.
 
     A gRPC server's GOAWAY may have been for a connection that is replaced by now, and a
@@ -129,7 +182,7 @@ def is_blameless(pool: Pool, error: Error) -> bool:
     return type(error) is ShuttingDown and (pool.is_grpc or pool.node._is_draining)
 
 
-def queued(pool: Pool, replica: Replica) -> None:
+def queued(pool: ReplicaSet, replica: Replica) -> None:
     """Count a one-way message or a stream that was handed to a replica.
 
     If the replica was ejected and this was its trial call, it returns to service. Otherwise its
@@ -140,7 +193,7 @@ def queued(pool: Pool, replica: Replica) -> None:
         pool.balancer.succeeded(replica)
 
 
-def count_failure(pool: Pool, replica: Replica, error: Error) -> None:
+def count_failure(pool: ReplicaSet, replica: Replica, error: Error) -> None:
     """Count a failure that is the replica's own fault, and eject it if that is due."""
     is_timeout = isinstance(error, DeadlineExceeded)
     if pool.balancer.failed(replica, pool.now(), is_timeout=is_timeout):
@@ -149,7 +202,7 @@ def count_failure(pool: Pool, replica: Replica, error: Error) -> None:
         pool.log_ejection(replica, described(error))
 
 
-def while_unanswered(pool: Pool, replica: Replica) -> health.Health:
+def while_unanswered(pool: ReplicaSet, replica: Replica) -> health.Health:
     """Judge a server whose check waits on a live connection.
 
     Our own calls may occupy its workers. They explain the wait until one ends unanswered, or they
@@ -164,7 +217,7 @@ def while_unanswered(pool: Pool, replica: Replica) -> health.Health:
     return activity.while_unanswered(pool.now(), replica.health)
 
 
-def checked(pool: Pool, replica: Replica, found: health.Health) -> None:
+def checked(pool: ReplicaSet, replica: Replica, found: health.Health) -> None:
     """Apply the result of a health check."""
     is_only_full = found == "unavailable" and replica.activity.is_only_full(pool.now())
     if is_only_full and replica.health == "serving":
@@ -178,7 +231,7 @@ def checked(pool: Pool, replica: Replica, found: health.Health) -> None:
         review_doubtful(pool)
 
 
-def review_doubtful(pool: Pool) -> None:
+def review_doubtful(pool: ReplicaSet) -> None:
     """Keep doubtful servers out of service while another is serving, and otherwise use them.
 
     A serving one that reconnects still counts. One whose own checks hang is no better than a
@@ -198,7 +251,7 @@ def review_doubtful(pool: Pool) -> None:
     pool.changed.notify()
 
 
-def _apply_health(pool: Pool, replica: Replica, *, is_healthy: bool, is_new: bool) -> None:
+def _apply_health(pool: ReplicaSet, replica: Replica, *, is_healthy: bool, is_new: bool) -> None:
     replica.ejections += not is_healthy and not replica.is_ejected
     is_responsive = replica.health != "silent"
     pool.balancer.checked(replica, is_healthy=is_healthy, is_responsive=is_responsive)
