@@ -268,11 +268,16 @@ impl Lanes {
         Some(fragment)
     }
 
-    /// Gives the next turn to the first partly sent request whose id `is_wanted`, and produces its
-    /// next frame.
-    pub(crate) fn next_frame_of(&mut self, is_wanted: impl Fn(u64) -> bool) -> Option<Fragment> {
-        let mut keys = self.order.iter();
-        let index = keys.position(|key| matches!(key, Key::Request(id) if is_wanted(*id)))?;
+    /// Gives the next turn to the first partly sent request that `is_wanted` by its id and
+    /// metadata, and produces its next frame.
+    pub(crate) fn next_frame_of(
+        &mut self,
+        is_wanted: impl Fn(u64, &[u8]) -> bool,
+    ) -> Option<Fragment> {
+        let index = self.order.iter().position(|key| {
+            let item = self.lanes.get(key).and_then(|lane| lane.items.front());
+            matches!((key, item), (Key::Request(id), Some(item)) if is_wanted(*id, &item.metadata))
+        })?;
         let key = self.order.remove(index)?;
         self.order.push_front(key);
         self.next_frame()

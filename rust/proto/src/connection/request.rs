@@ -7,6 +7,7 @@ use crate::flow_control::{Bounds, Held, Limit, NO_CALLER, Shares};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
 use crate::lanes::{Item, fragment_bytes, message_fields};
 use crate::limits::{FRAGMENT_BYTES_MAX, REQUEST_OUTPUT_FACTOR};
+use crate::metadata::pairs;
 use crate::time::Time;
 
 impl Connection {
@@ -29,7 +30,7 @@ impl Connection {
         self.check_request_credit(origin.caller, subject, size, bytes)?;
         let subject = self.assign_number(subject)?;
         if self.output.lanes.bytes() > 0 && self.subjects.is_ordered(subject) {
-            self.put_predecessor(subject, origin.caller);
+            self.put_predecessor(subject, origin.caller, metadata);
         }
         let (position, held) = (self.output.written(), &mut self.held_by_peer);
         let id = self
@@ -145,12 +146,15 @@ impl Connection {
         }
     }
 
-    /// Writes the rest of `caller`'s partly sent request on `subject` to the send buffer, so that
-    /// the next one cannot overtake it (W-19). Those bytes already count as output, so the limit in
-    /// `check_request_credit` bounds them.
+    /// Writes the rest of `caller`'s partly sent request for the same subject and topic to the send
+    /// buffer, so that the next one cannot overtake it (W-19). Those bytes already count as output,
+    /// so the limit in `check_request_credit` bounds them.
     #[cold]
-    fn put_predecessor(&mut self, subject: u16, caller: u64) {
-        let is_predecessor = |id| self.outgoing.sender_of(id) == Some((subject, caller));
+    fn put_predecessor(&mut self, subject: u16, caller: u64, metadata: &[u8]) {
+        let is_predecessor = |id, earlier: &[u8]| {
+            self.outgoing.sender_of(id) == Some((subject, caller))
+                && topic(earlier) == topic(metadata)
+        };
         while let Some(frame) = self.output.lanes.next_frame_of(is_predecessor) {
             self.output.put(frame.header, &frame.fields, &frame.payload);
         }
@@ -192,7 +196,7 @@ impl Connection {
             let (sent, body) = (first.len(), body.into_bytes());
             let item = Item {
                 header,
-                metadata: Box::default(),
+                metadata: metadata.into(),
                 body,
                 sent,
             };
@@ -230,4 +234,9 @@ impl Connection {
             self.statistics.sent.cancels += 1;
         }
     }
+}
+
+/// The topic in the metadata of a broker's request.
+fn topic(metadata: &[u8]) -> Option<&[u8]> {
+    pairs(metadata).find_map(|(key, value)| (key == b"topic").then_some(value))
 }

@@ -212,20 +212,26 @@ fn w_19_a_small_message_overtakes_a_large_one_on_another_subject() {
 }
 
 #[test]
-fn w_19_only_one_callers_publish_requests_arrive_in_order() {
-    for (first, second, second_caller, is_ordered) in [
-        ("publish", "publish", 1, true),
-        ("zt/publish/2/2/0", "zt/publish/2/2/0", 1, true),
-        ("zt/publish/2/2/0", "zt/publish/2/2/1", 1, false),
-        ("publish", "publish", 2, false),
-        ("log", "log", 1, false),
+fn w_19_only_one_callers_publish_requests_for_one_topic_arrive_in_order() {
+    for (first, second, second_caller, second_topic, is_ordered) in [
+        ("publish", "publish", 1, b"a", true),
+        ("zt/publish/2/2/0", "zt/publish/2/2/0", 1, b"a", true),
+        ("zt/publish/2/2/0", "zt/publish/2/2/1", 1, b"a", false),
+        ("publish", "publish", 1, b"b", false),
+        ("publish", "publish", 2, b"a", false),
+        ("log", "log", 1, b"a", false),
     ] {
         let mut pair = Pair::with_subject(Limits::default());
-        for (name, caller, bytes) in [(first, 1, 300_000), (second, second_caller, 1)] {
+        for (name, caller, topic, bytes) in [
+            (first, 1, b"a", 300_000),
+            (second, second_caller, second_topic, 1),
+        ] {
+            let mut block = Vec::new();
+            assert!(metadata::append(&mut block, b"topic", topic));
             let (connection, origin) = (&mut pair.dialer.connection, Caller { token: 0, caller });
             let subject = connection.subject(name).unwrap();
             let body = Body::Owned(pattern(bytes).into());
-            let sent = connection.request(pair.now, subject, body, None, &[], origin);
+            let sent = connection.request(pair.now, subject, body, None, &block, origin);
             sent.unwrap();
         }
         pair.exchange();
