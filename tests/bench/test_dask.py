@@ -127,6 +127,18 @@ def test_a_cluster_verifies_its_hops_with_gateway_and_broker_on_different_worker
     assert all(runs["cpu_us_gateway"] > 0)
 
 
+def test_a_nodes_servicer_gets_bodies_and_a_timeline_from_two_generators(cluster):
+    runs = cluster.measure(
+        place=["broker=a", "generator=a,b"],
+        servicer=lambda node: node.handle("place", lambda _: b""),
+        payload=lambda number: bytes(number % 100),
+        **SHORT | {"method": "place", "variant": "tls", "in_flight": 4, "seconds": 2, "rate": 200},
+    )
+    sustained = runs.run.windows[-1]
+    assert sum(second["count"] for second in sustained["per_second"]) == sustained["count"] > 0
+    assert sustained["per_second"][0]["memory_bytes"] > 1e7
+
+
 def test_a_servicer_runs_behind_the_edge_on_another_worker(cluster):
     def register(server):
         import grpc

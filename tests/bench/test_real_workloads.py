@@ -109,6 +109,14 @@ def test_every_output_names_background_work_but_not_an_idle_nodes_timers(cpu_s, 
     assert row["unbroken_server_cpu_us"] == 24
 
 
+@pytest.mark.parametrize("pattern", ["connect", "publish", "request"])
+def test_closing_a_windows_connections_and_streams_is_no_background_work(pattern):
+    facts = {"between": {"seconds": 0.03, "cpu_s": 0.003}, "in_flight": 64}
+    custom = {"pattern": pattern, "publishers": 64}
+    summary = summary_of(ONE_RATE, change=lambda window: window | facts, custom=custom)
+    assert bool(summary.background_share) == (pattern == "request")
+
+
 def test_background_work_that_fills_a_core_may_be_piling_up():
     full = unbroken(1_000) | {"cpu_us": {"broker": 950}}
     between = {"between": {"seconds": 1, "cpu_s": 1}}

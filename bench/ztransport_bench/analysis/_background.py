@@ -21,6 +21,10 @@ For a handler that mostly waits, that alone could exceed `SHARE_MIN`.
 """
 GAP_CPU_S = 0.0005
 """The same for the polling after each window."""
+CLOSE_CPU_S = 6e-5
+"""The same for each connection or publisher's stream that ends with a window. Closing one takes
+about a third of this.
+"""
 CPU_S_MIN = 0.02
 """In a very short run, one garbage collection could take this much."""
 
@@ -41,4 +45,11 @@ def _ordinary_s(windows: Sequence[Record], manifest: Record) -> float:
     connections = max(custom.get("connections", 1), custom.get("publishers", 1))
     idle_s = sum(one["between"]["seconds"] for one in windows)
     cores = IDLE_CORES + CONNECTION_CORES * connections
-    return float(CPU_S_MIN + GAP_CPU_S * len(windows) + cores * idle_s)
+    gaps_s = sum(GAP_CPU_S + CLOSE_CPU_S * _closes(window, custom) for window in windows)
+    return float(CPU_S_MIN + gaps_s + cores * idle_s)
+
+
+def _closes(window: Record, custom: Record) -> int:
+    if custom.get("pattern") == "connect":
+        return int(window.get("in_flight") or 1)
+    return int(custom.get("publishers", 1)) if custom.get("pattern") == "publish" else 0
