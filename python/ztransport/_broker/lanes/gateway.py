@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import trio
 
@@ -12,10 +12,19 @@ import ztransport as zt
 from ztransport._broker import refusals
 from ztransport._broker.lanes import wire
 
-if TYPE_CHECKING:
-    from ztransport.gateway import Brokers
-
 _POLL_SECONDS: Final = 0.01
+
+
+class Brokers(Protocol):
+    """What the lanes use of `ztransport.gateway.Brokers`."""
+
+    _node: zt.Node
+    count: int
+    partitions: int
+    peers: dict[int, zt.Peer]
+
+    def at(self, partition: int, /) -> zt.Peer:
+        """Return the broker of a partition."""
 
 
 class GatewayLanes:
@@ -26,7 +35,7 @@ class GatewayLanes:
         node: zt.Node,
         brokers: Brokers,
         partition_of: Callable[[Mapping[str, bytes], int], int],
-        is_standard: Callable[[Brokers], bool],
+        is_standard: Callable[[], bool],
     ) -> None:
         self._partition_of, self._is_standard = partition_of, is_standard
         self._node, self._brokers = node, brokers
@@ -54,7 +63,7 @@ class GatewayLanes:
     def _open_lane(self, message: zt.Message) -> bytes:
         is_default = self._node._handler(wire.PLAIN, False) is self._default_handler
         is_valid = len(message.payload) == wire.NUMBER.size
-        if not (is_default and is_valid and self._is_standard(self._brokers)):
+        if not (is_default and is_valid and self._is_standard()):
             return b""
         subject = wire.subject(*self._layout, *wire.NUMBER.unpack(message.payload))
         message.peer._open_lanes = {**getattr(message.peer, "_open_lanes", {}), subject: {}}
@@ -63,7 +72,7 @@ class GatewayLanes:
     async def _probe(self, message: zt.Message) -> bytes:
         """Return a probe's number once that partition's broker has responded."""
         brokers, payload = self._brokers, message.payload
-        if len(payload) != wire.NUMBER.size or not self._is_standard(brokers):
+        if len(payload) != wire.NUMBER.size or not self._is_standard():
             return b""
         try:
             broker = brokers.at(wire.NUMBER.unpack(payload)[0] % brokers.partitions)
