@@ -34,5 +34,3 @@ def summary_of(rates, *more, change=lambda one: one, budget_s=0.005, **scenario)
     made = manifest(CPU_US, ["custom"], blocks=6) | {"complete": True, "p99_budget_s": budget_s}
     made["scenario"] |= {"rates_asked": list(rates), **scenario}
     return statistics.summarise(Run(Path("made"), made, [*windows, *more]))
-
-
