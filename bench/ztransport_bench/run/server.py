@@ -13,6 +13,7 @@ import inspect
 import itertools
 import logging
 import math
+import os
 import pickle
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -101,7 +102,9 @@ class Failures(logging.Handler):
 
     def save(self, text: str) -> None:
         """Save the description of a failure, in place of an earlier one."""
-        self.file.write_text(text, "utf-8", "backslashreplace")
+        draft = self.file.with_suffix(f".{os.getpid()}")  # The run may read the file at any time.
+        draft.write_text(text, "utf-8", "backslashreplace")
+        draft.replace(self.file)
 
     def take(self) -> str:
         """Remove and return the saved failure; empty if there is none."""
@@ -155,8 +158,6 @@ class _Process:
     def __init__(self, job: Job, failures: Failures, reply: Function) -> None:
         self._job, self._failures, self._reply = job, failures, reply
         self._subject = job.method or SUBJECT
-        self.is_hosting = False
-        """Whether a servicer has got the node, so that an error is the user's."""
         self._watchdog = _start_up.Watchdog(job.start_s_max, self._report_hang)
         begun = time.monotonic()
         with self._watchdog:
@@ -175,7 +176,7 @@ class _Process:
         if self._job.method is None:
             await ready(self._failures.watched(self._function))
             await (asyncio.Event() if asyncio._get_running_loop() else trio.Event()).wait()
-        routes, self.is_hosting = _servicer.Routes(node), True
+        routes = _servicer.Routes(node)
 
         async def started() -> None:
             handle = routes.handler_of(self._subject)
@@ -201,7 +202,14 @@ class _Process:
 
         async with opening(options.listen, **names, tls=tls, limits=zt.Limits(**LIMITS)) as made:
             node = made.node if is_broker else made
-            await self._host(node, ready)
+            try:
+                await self._host(node, ready)
+            except (Exception, SystemExit) as error:
+                # The node is still open, so the run finds the cause before its calls are refused.
+                if job.method:
+                    self._failures.save(user_code.of_servicer(error))
+                    self._reply({"error": str(error)})
+                raise
 
     def check(self) -> None:
         """Find an event loop that can run the code: its awaitables may work in only one."""
@@ -342,14 +350,8 @@ def main() -> None:
     logging.getLogger("ztransport").addHandler(failures)
     if options.check:
         process.check()
-        return
-    try:
+    else:
         _run(job.handler.loop, partial(process.serve, options))
-    except (Exception, SystemExit) as error:
-        if process.is_hosting:
-            failures.save(user_code.of_servicer(error))
-            reply({"error": str(error)})
-        raise
 
 
 if __name__ == "__main__":
