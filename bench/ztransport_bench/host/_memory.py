@@ -5,9 +5,8 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 
-import psutil
+from ztransport_bench.host.environment import resident_bytes
 
 
 class Sampler:
@@ -23,16 +22,10 @@ class Sampler:
         while not is_last:
             due += 1
             is_last = self._stopped.wait(due - time.monotonic())
-            self._samples.append(sum(map(_resident_bytes, self._pids)))
+            self._samples.append(sum(map(resident_bytes, self._pids)))
 
     def stop(self) -> list[int]:
         """Return the bytes at the end of each second, and now."""
         self._stopped.set()
         self._thread.join()
         return self._samples
-
-
-def _resident_bytes(pid: int) -> int:
-    with suppress(psutil.Error):
-        return int(psutil.Process(pid).memory_info().rss)
-    return 0
