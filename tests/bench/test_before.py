@@ -9,6 +9,7 @@ import sys
 import sysconfig
 import venv
 from importlib import metadata
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ import ztransport
 import ztransport_bench
 from tests.support.tree import ROOT
 from ztransport_bench import BenchError, cli
-from ztransport_bench.analysis.record import open_run
+from ztransport_bench.analysis.record import RunDirectory, open_run
 from ztransport_bench.job import Job
 from ztransport_bench.plan.settings import Settings, profile_of, read
 from ztransport_bench.run import _before
@@ -340,6 +341,36 @@ def test_an_interrupted_run_fails_the_gate_and_resumes_only_with_the_same_earlie
     )
     assert old == new == sorted(set(new))
     assert new[-1][0] == 1
+
+
+def test_a_run_that_resumes_after_its_last_block_still_watches_for_background_work(top):
+    def interrupt(line):
+        if line.startswith("watching for background work"):
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        job(top, blocks=2).run(interrupt)
+    for run in measured(top, blocks=2):
+        assert run.manifest["pair"]["idle"]["tls"]["seconds"] > 0
+        first, repeated, again = (
+            [one["order"] for one in own]
+            for _, own in groupby(run.windows, lambda one: one["generation"])
+        )
+        assert first == repeated == again
+    assert cli.main(["compare", str(top / "r/before"), str(top / "r"), "--threshold", "900"]) == 0
+
+
+def test_a_run_that_is_interrupted_between_finishing_its_records_can_resume(top, monkeypatch):
+    def finish_once(record, **facts):
+        monkeypatch.setattr(RunDirectory, "finish", finish)
+        finish(record, **facts)
+        raise KeyboardInterrupt
+
+    finish = RunDirectory.finish
+    monkeypatch.setattr(RunDirectory, "finish", finish_once)
+    with pytest.raises(KeyboardInterrupt):
+        measured(top)
+    assert [run.manifest["complete"] for run in measured(top)] == [True, True]
 
 
 def test_a_marked_test_gets_the_change_of_its_imported_handler(top):

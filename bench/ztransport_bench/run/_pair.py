@@ -56,6 +56,11 @@ class Pair:
         self.earlier.update(**self._manifest())
         self._new.update(pair=self._sides[AFTER])
 
+    def finish(self) -> None:
+        """Mark the earlier code's record as complete."""
+        self.update()
+        self.earlier.finish()
+
     def _manifest(self) -> Record:
         new = self._new.manifest
         found = new["scenario"]["calibration"].items()

@@ -106,9 +106,10 @@ def run(
         finally:
             record.update(measuring_seconds=round(before + time.monotonic() - begin, 1))
         afterwards = {"load_average_after": environment.load_average()} if hosts.is_local else {}
-        record.finish(environment={**record.manifest["environment"], **afterwards})
-        if measuring.pair:
-            measuring.pair.update()
+        record.update(environment={**record.manifest["environment"], **afterwards})
+        if measuring.pair:  # It goes first, because only an unfinished run can be resumed.
+            measuring.pair.finish()
+        record.finish()
         return record
 
 
@@ -144,7 +145,8 @@ class _Run:
         if self._profile.opening_blocks:
             self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
         schedule = self._prepare()
-        self._had_backlog = bool(self._profile.custom) and self._session.has_backlog()
+        # A pair assumes a backlog, to treat both sides alike.
+        self._had_backlog = bool(self.pair) or self._session.has_backlog()
         if self._may_queue():
             self._session.restart(self._generation)
         self._measure_blocks(schedule, is_opening=False)
@@ -153,11 +155,9 @@ class _Run:
 
     def _await_background(self, pair: Pair) -> None:
         """Leave both sides idle, so that a task with a long period shows what it has put off."""
-        if not (specs := self._latest.values()):  # The run was resumed after its last block.
-            return
         self._progress(f"watching for background work: {self._idle_s:.2g} s without load")
         time.sleep(self._idle_s)
-        for spec, is_before in product(specs, (False, True)):
+        for spec, is_before in product(self._latest.values(), (False, True)):
             spent = self._session._since_last_window(_turns.of_side(spec, is_before=is_before))
             pair.note_idle(spec.variant.name, spent, is_before=is_before)
         self._session.hosts.broker.raise_handler_failure()
@@ -177,10 +177,8 @@ class _Run:
         self._record.append(self._sustained(place, is_before=False))
 
     def _may_queue(self) -> bool:
-        """Whether a server may work after its replies. A pair assumes so, to treat both alike."""
-        if self.pair or self._had_backlog:
-            return True
-        return _background.of(self._record.windows, self._record.manifest) > 0
+        """Whether a server may work after its replies."""
+        return self._had_backlog or _background.of(self._record.windows, self._record.manifest) > 0
 
     def _sustained(self, place: Place, *, is_before: bool) -> Record:
         peak = self._peak(place.cell)
@@ -202,6 +200,8 @@ class _Run:
         self._schedule, profile = schedule, self._profile
         short = filter(statistics._is_in_round, self._record.windows)
         done = {(one["block"], one.get("round", 0), _cell(one)) for one in short}
+        if self.pair:  # Background work shows only in servers that have run the whole last block.
+            done = {one for one in done if one[0] < profile.blocks - 1}
         left = [one for one in schedule.places() if (one.block, one.round, one.cell) not in done]
         blocks = [list(places) for _, places in groupby(left, lambda place: place.block)]
         self._start_s = profile.start_s * len(profile.variants)
