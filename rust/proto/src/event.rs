@@ -215,8 +215,8 @@ impl From<u64> for Caller {
 /// The reason for which a connection refused to send something. Nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendError {
-    /// The peer's flow-control window is full for this subject or stream. A credit event follows
-    /// when it is worth retrying.
+    /// The peer's flow-control window is full for this subject or stream, or a request must not
+    /// overtake one that is partly sent. A credit event follows when it is worth retrying.
     NoCredit,
     /// The client for which the request is forwarded has used its fair share of the peer's window.
     /// A credit event follows when it is worth retrying.

@@ -150,6 +150,7 @@ pub(crate) struct Lanes {
     waiting: VecDeque<Key>,
     bytes: usize,
     started: usize,
+    ended: u64,
     /// The total length of the fragmented replies in progress.
     reply_bytes: u64,
     reply_bytes_max: u64,
@@ -163,6 +164,7 @@ impl Default for Lanes {
             waiting: VecDeque::new(),
             bytes: 0,
             started: 0,
+            ended: 0,
             reply_bytes: 0,
             reply_bytes_max: Hello::initial().shares().replies(),
         }
@@ -180,6 +182,12 @@ impl Lanes {
     #[must_use]
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The number of fragmented messages that have been completed or discarded so far.
+    #[must_use]
+    pub(crate) const fn ended(&self) -> u64 {
+        self.ended
     }
 
     /// Whether no message is waiting in any send queue.
@@ -268,17 +276,18 @@ impl Lanes {
         Some(fragment)
     }
 
-    /// Gives the next turn to the first partly sent request that `is_wanted` by its id and
-    /// metadata, and produces its next frame.
-    pub(crate) fn next_frame_of(
-        &mut self,
-        is_wanted: impl Fn(u64, &[u8]) -> bool,
-    ) -> Option<Fragment> {
-        let index = self.order.iter().position(|key| {
+    /// The place in the round robin of the first partly sent request that `is_wanted` by its id and
+    /// metadata.
+    pub(crate) fn turn_of(&self, is_wanted: impl Fn(u64, &[u8]) -> bool) -> Option<usize> {
+        self.order.iter().position(|key| {
             let item = self.lanes.get(key).and_then(|lane| lane.items.front());
             matches!((key, item), (Key::Request(id), Some(item)) if is_wanted(*id, &item.metadata))
-        })?;
-        let key = self.order.remove(index)?;
+        })
+    }
+
+    /// Produces the next frame of the send queue that has this place in the round robin.
+    pub(crate) fn next_frame_at(&mut self, turn: usize) -> Option<Fragment> {
+        let key = self.order.remove(turn)?;
         self.order.push_front(key);
         self.next_frame()
     }
@@ -304,6 +313,7 @@ impl Lanes {
     fn release_started(&mut self, started: bool, cost: u64) {
         if started {
             self.started -= 1;
+            self.ended += 1;
             self.reply_bytes -= cost;
         }
     }

@@ -38,6 +38,15 @@ pub(super) struct RequestWaits {
     pub(super) output: bool,
     /// Whether a request is waiting because too many fragmented messages are in progress (W-19).
     pub(super) lane: bool,
+    /// `Lanes::ended` when a request began to wait for the rest of its predecessor (W-19).
+    pub(super) predecessor: Option<u64>,
+}
+
+impl RequestWaits {
+    /// Whether a request waits for our own output, and not for the peer's credit.
+    pub(super) const fn awaits_output(&self) -> bool {
+        self.output || self.lane || self.predecessor.is_some()
+    }
 }
 
 impl Connection {
@@ -258,6 +267,7 @@ impl Connection {
         waits.credit && self.held_by_peer.was_freed
             || waits.output && self.is_output_low()
             || waits.lane && self.output.lanes.can_start()
+            || (waits.predecessor).is_some_and(|ended| ended != self.output.lanes.ended())
     }
 
     #[inline]

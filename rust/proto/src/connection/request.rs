@@ -6,7 +6,7 @@ use crate::event::{Body, Caller, SendError};
 use crate::flow_control::{Bounds, Held, Limit, NO_CALLER, Shares};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
 use crate::lanes::{Item, fragment_bytes, message_fields};
-use crate::limits::{FRAGMENT_BYTES_MAX, REQUEST_OUTPUT_FACTOR};
+use crate::limits::{FRAGMENT_BYTES_MAX, OUTPUT_POLL_BYTES_MAX, REQUEST_OUTPUT_FACTOR};
 use crate::metadata::pairs;
 use crate::time::Time;
 
@@ -30,7 +30,7 @@ impl Connection {
         self.check_request_credit(origin.caller, subject, size, bytes)?;
         let subject = self.assign_number(subject)?;
         if self.output.lanes.bytes() > 0 && self.subjects.is_ordered(subject) {
-            self.put_predecessor(subject, origin.caller, metadata);
+            self.put_predecessor(subject, origin.caller, metadata)?;
         }
         let (position, held) = (self.output.written(), &mut self.held_by_peer);
         let id = self
@@ -139,7 +139,7 @@ impl Connection {
             unlimited,
         ) {
             Limit::RequestCount
-        } else if self.blocking.requests.output || self.blocking.requests.lane {
+        } else if self.blocking.requests.awaits_output() {
             Limit::SendBuffer
         } else {
             Limit::ConnectionBytes
@@ -147,17 +147,32 @@ impl Connection {
     }
 
     /// Writes the rest of `caller`'s partly sent request for the same subject and topic to the send
-    /// buffer, so that the next one cannot overtake it (W-19). Those bytes already count as output,
-    /// so the limit in `check_request_credit` bounds them.
+    /// buffer, so that the next one cannot overtake it (W-19).
+    ///
+    /// Nothing but control frames can overtake those bytes either. So once the buffer holds enough
+    /// for one write, the rest keeps its turns among the other messages, and the subject must wait.
     #[cold]
-    fn put_predecessor(&mut self, subject: u16, caller: u64, metadata: &[u8]) {
+    fn put_predecessor(
+        &mut self,
+        subject: u16,
+        caller: u64,
+        metadata: &[u8],
+    ) -> Result<(), SendError> {
         let is_predecessor = |id, earlier: &[u8]| {
             self.outgoing.sender_of(id) == Some((subject, caller))
                 && topic(earlier) == topic(metadata)
         };
-        while let Some(frame) = self.output.lanes.next_frame_of(is_predecessor) {
-            self.output.put(frame.header, &frame.fields, &frame.payload);
+        while let Some(turn) = self.output.lanes.turn_of(is_predecessor) {
+            if self.output.bytes() - self.output.lanes.bytes() >= OUTPUT_POLL_BYTES_MAX {
+                let ended = self.output.lanes.ended();
+                self.blocking.requests.predecessor.get_or_insert(ended);
+                return Err(SendError::NoCredit);
+            }
+            if let Some(frame) = self.output.lanes.next_frame_at(turn) {
+                self.output.put(frame.header, &frame.fields, &frame.payload);
+            }
         }
+        Ok(())
     }
 
     /// Writes a request to the send buffer. Only its later fragments wait in a round-robin send

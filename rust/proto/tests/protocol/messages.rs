@@ -223,7 +223,7 @@ fn w_19_only_one_callers_publish_requests_for_one_topic_arrive_in_order() {
     ] {
         let mut pair = Pair::with_subject(Limits::default());
         for (name, caller, topic, bytes) in [
-            (first, 1, b"a", 300_000),
+            (first, 1, b"a", 150_000),
             (second, second_caller, second_topic, 1),
         ] {
             let mut block = Vec::new();
@@ -235,14 +235,49 @@ fn w_19_only_one_callers_publish_requests_for_one_topic_arrive_in_order() {
             sent.unwrap();
         }
         pair.exchange();
-        let ids: Vec<u64> = (pair.acceptor.take_events().iter())
-            .filter_map(|event| match event {
-                Event::Request { id, .. } => Some(*id),
-                _ => None,
-            })
-            .collect();
+        let ids = request_ids(&mut pair);
         assert_eq!(ids[0] < ids[1], is_ordered, "{first}, {second}");
     }
+}
+
+#[test]
+fn w_19_other_subjects_overtake_a_large_publish_while_its_successor_waits() {
+    for is_cancelled in [false, true] {
+        let mut pair = Pair::with_subject(Limits::default());
+        let request = |pair: &mut Pair, name, bytes| {
+            let connection = &mut pair.dialer.connection;
+            let subject = connection.subject(name).unwrap();
+            let body = Body::Owned(pattern(bytes).into());
+            connection.request(pair.now, subject, body, None, &[], 0)
+        };
+        let large = request(&mut pair, "publish", 1_000_000).unwrap();
+        assert_eq!(request(&mut pair, "publish", 1), Err(SendError::NoCredit));
+        let other = request(&mut pair, "status", 1).unwrap();
+        let mut events = Vec::new();
+        pair.dialer.connection.poll_events(&mut events);
+        assert_eq!(events, []);
+        if is_cancelled {
+            pair.dialer.connection.cancel(pair.now, large).unwrap();
+        }
+        pair.exchange();
+        pair.dialer.connection.poll_events(&mut events);
+        events.extend(pair.dialer.take_events());
+        assert!(events.contains(&Event::RequestCredit));
+        let small = request(&mut pair, "publish", 1).unwrap();
+        pair.exchange();
+        let mut expected = vec![other, large, small];
+        expected.retain(|id| !is_cancelled || *id != large);
+        assert_eq!(request_ids(&mut pair), expected);
+    }
+}
+
+fn request_ids(pair: &mut Pair) -> Vec<u64> {
+    (pair.acceptor.take_events().iter())
+        .filter_map(|event| match event {
+            Event::Request { id, .. } => Some(*id),
+            _ => None,
+        })
+        .collect()
 }
 
 #[test]
