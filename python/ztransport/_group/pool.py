@@ -38,9 +38,12 @@ WIDEN_PAUSE_SECONDS: Final = 1.0
 """The pause after a failed dial of a further connection to a replica."""
 
 PROBE_SUBJECT: Final = "zt/probe"
-"""The subject of a liveness probe. No node handles it, so any node whose event loop runs replies
-with `NoHandler`.
+"""The subject of a liveness probe. Any node whose event loop runs replies, if only with
+`NoHandler`.
 """
+
+PROBE_PAYLOAD: Final = b"\1"
+"""An empty probe would get `NoHandler` from current nodes too, which counts as a fault."""
 
 PROBE_SECONDS: Final = 1.0
 
@@ -291,7 +294,7 @@ class Pool(verdicts.ReplicaSet):
     async def _replies_to_probe(self, replica: Replica) -> bool:
         try:
             with self._checking(peer := self.usable(replica)):
-                await peer._request(PROBE_SUBJECT, b"", PROBE_SECONDS, None)
+                await peer._request(PROBE_SUBJECT, PROBE_PAYLOAD, PROBE_SECONDS, None)
         except Error as error:
             return not isinstance(error, DeadlineExceeded)
         return True

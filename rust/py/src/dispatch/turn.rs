@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{Batch, ConnectionKey};
 use ztransport_handoff::schedule::HANDLER_SLICE_NANOS;
-use ztransport_proto::event::Payload;
+use ztransport_proto::event::{Body, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::faults::Fault;
@@ -18,11 +18,15 @@ use crate::handlers::reply;
 use crate::peer::handle::PeerHandle;
 use crate::peer::reply::ResponseMetadata;
 use crate::routing::routes::Route;
+use crate::runtime::Key;
 use crate::runtime::core::Engine;
 
 /// After a synchronous handler returns, the engine checks whether pending output is overdue for
 /// writing. This is the minimum time between two such checks.
 pub(super) const OVERDUE_CHECK: Duration = Duration::from_micros(40);
+
+/// The reserved subject of a group's probes. An empty one gets `NoHandler`, as in every release.
+const PROBE_SUBJECT: &str = "zt/probe";
 
 /// The state that is carried from one event to the next during a turn (the engine's part of one
 /// loop iteration).
@@ -160,12 +164,29 @@ impl<'a, 'py> Turn<'a, 'py> {
                 .flatten(),
         };
         let Some(handler) = route.handler.as_ref().or(early.as_ref()) else {
-            let text = format!("no handler for {}", route.subject.bind(py));
-            let chosen = Fault::new(FaultCode::NoHandler, Retry::NotStarted, &text);
-            return reply::fault(py, peer_handle.get(), (self.from, id), &chosen);
+            let subject = route.subject.to_str(py)?;
+            return reply_unhandled(py, peer_handle.get(), (self.from, id), subject, payload);
         };
         let payload = PyBytes::new(py, payload).unbind();
         let message = self.message(peer_handle, route, envelope, payload)?;
         self.call(route, handler, &message).map(drop)
     }
+}
+
+/// Replies to a request that has no handler. Probes also arrive while all is well, so they must
+/// not count as faults.
+#[cold]
+fn reply_unhandled(
+    py: Python<'_>,
+    peer: &PeerHandle,
+    key: Key,
+    subject: &str,
+    payload: &[u8],
+) -> PyResult<()> {
+    if subject == PROBE_SUBJECT && !payload.is_empty() && peer.protocol() == Some("zt/1") {
+        return reply::reply(py, peer, key, Body::Borrowed(&[]), false);
+    }
+    let text = format!("no handler for {subject}");
+    let chosen = Fault::new(FaultCode::NoHandler, Retry::NotStarted, &text);
+    reply::fault(py, peer, key, &chosen)
 }
