@@ -53,6 +53,31 @@ def test_a_timeout_on_the_preferred_path_gives_the_others_a_chance():
     assert not paths.avoided
 
 
+def test_a_hanging_gateway_loses_even_to_a_far_one_until_that_falls_silent():
+    paths, (near, far) = Paths(), (both := [Endpoint("near"), Endpoint("far")])
+    near.is_connected = far.is_connected = True
+    paths.avoided[far] = 0
+    paths.stalled(near, passes_probes=True)
+    assert paths.compare(both, 1) == [far]
+    paths.ended(far, 1, 1.2, is_answered=True)
+    paths.timed_out(far)
+    paths.stalled(near, passes_probes=False)
+    assert [*paths.worse(both)] == [near]
+    paths.stalled(far, passes_probes=False)
+    assert not paths.worse(both)
+
+
+@pytest.mark.parametrize(("hanging", "connected"), [("ab", "ab"), ("a", "a"), ("a", "b")])
+def test_a_gateway_counts_as_hanging_only_while_it_and_a_better_one_are_connected(
+    hanging, connected
+):
+    paths = Paths()
+    for name in hanging:
+        paths.stalled(name, passes_probes=True)
+    assert paths.compare(connected, 0) == [*connected]
+    assert not paths.hanging
+
+
 def test_a_gateway_that_has_left_the_group_is_forgotten():
     compare(paths := Paths(), 0, a=0.001, b=None)
     assert not compare(paths, 1, a=0.001)

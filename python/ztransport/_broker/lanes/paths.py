@@ -32,6 +32,8 @@ class Paths:
     def __init__(self) -> None:
         self.avoided: dict[Replica, float] = {}
         """The gateways that have refused the lane or fallen behind, and since when."""
+        self.hanging: set[Replica] = set()
+        """The gateways that pass probes, but let all calls time out. No probe can clear them."""
         self._broken: set[Replica] = set()
         """The gateways whose last probe has not reached the broker."""
         self.probed: dict[Replica, float] = {}
@@ -42,6 +44,10 @@ class Paths:
 
     def compare(self, replicas: Collection[Replica], now: float) -> list[Replica]:
         """Begin a comparison of the connected gateways, and return those that need a probe."""
+        self.hanging.intersection_update(replicas)
+        if len(self.hanging) == len(replicas):  # Then it is the broker's handler that hangs.
+            self.hanging.clear()
+        replicas = [one for one in replicas if one not in self.hanging]
         self.avoided = {one: at for one, at in self.avoided.items() if one in replicas}
         self._broken.intersection_update(replicas)
         self.probed = {one: at for one, at in self.probed.items() if now - at < PATIENCE_SECONDS}
@@ -71,8 +77,15 @@ class Paths:
 
     def timed_out(self, replica: Replica) -> None:
         """Give the others a chance if a good path has lost a call: probes miss some faults."""
-        if replica not in self.avoided:
+        if replica not in self.avoided and replica not in self.hanging:
             self.avoided.clear()
+
+    def stalled(self, replica: Replica, *, passes_probes: bool) -> None:
+        """Note that a call has timed out after `PATIENCE_SECONDS` without a reply to any."""
+        if passes_probes:
+            self.hanging.add(replica)
+        elif replica not in self.hanging:  # This path is no better, and the others may work again.
+            self.hanging.clear()
 
     def worse(self, replicas: Collection[Replica]) -> Collection[Replica]:
         """Return the gateways to leave for a better one.
@@ -80,9 +93,11 @@ class Paths:
         An ejected gateway may pass probes and fail calls, so it does not beat a slow path. It beats
         a broken one, because the cause may be its path to another broker.
         """
-        good = [one for one in replicas if one.is_connected and one not in self.avoided]
+        if not (bad := self.hanging.union(self.avoided)):
+            return ()
+        good = [one for one in replicas if one.is_connected and one not in bad]
         if any(not one.is_ejected for one in good):
-            return self.avoided
+            return bad
         return self._broken.intersection(self.avoided) if good else ()
 
     def seconds_behind(self, replica: Replica, active_at: float) -> float:

@@ -91,8 +91,10 @@ class Lane:
         """The last refusal. Until a call gets through, only one at a time is sent."""
         self.replica: Replica | None = None
         """In a group, the gateway that has the running calls."""
+        self.replied_at = 0.0
+        """When that gateway was chosen, or has last replied to a call."""
         self.active_at = 0.0
-        """When that gateway was chosen, or has last replied to a call or, in good time, a probe."""
+        """The same, or when it has last passed a probe in good time."""
         self.round_trip = 0.0
         """The seconds that a group's gateway has last taken to open the lane, or for a call."""
         self.paths = Paths()
