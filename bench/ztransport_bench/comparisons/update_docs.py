@@ -93,9 +93,13 @@ def grpc(record: Path, summary: Summary) -> str:
     decision = decide(summary, sweep=replace(sweep, rates=[]))
     answer = f"{_answers.cheapest(decision, 'gRPC')} {_comparison_sentences.of_grpc(scene)}"
     table = _results.captioned_table(sweep, "call")
+    return _paragraphs("grpc", record, [answer, *table, chart, _own_origin(summary)])
+
+
+def _own_origin(summary: Summary) -> str:
+    """Describe a section's own run, whose machine may differ from that of the page."""
     processor = f"That run used one {conditions.processor(summary.manifest['environment'])}."
-    origin = " ".join([_results.origin(summary), processor, *_results.proxies(summary)])
-    return _paragraphs("grpc", record, [answer, *table, chart, origin])
+    return " ".join([_results.origin(summary), processor, *_results.proxies(summary)])
 
 
 def grpc_chart(summary: Summary) -> str | None:
@@ -266,7 +270,7 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
 
         images = [f"![{title}]({path.name})" for path, title in LADDER_CHARTS.items()]
         marks = f"{MARKS} {STEPS}" if summary._steps else MARKS
-        parts = [*_results.ladder(summary), " ".join(images), marks, _results.origin(summary)]
+        parts = [*_results.ladder(summary), " ".join(images), marks, _own_origin(summary)]
         return [(PAGE, _paragraphs("ladder", record, parts))]
     found = [(PAGE, grpc(record, summary))] if grpc_scene(summary) else []
     if _is_only_grpc(summary):
