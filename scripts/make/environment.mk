@@ -97,7 +97,7 @@ $(MATURIN_STAMP) $(RUNTIME_STAMP) $(TEST_STAMP) $(VENV_STAMP) $(VENV)/.stamp-not
 # A build is stamped with the time at which it began, so that files edited meanwhile are newer.
 $(BUILD_STAMP): $(BUILD_SOURCES)
 	@$(PREREQUISITES)
-	@echo "Building with optimisation. On two cores, the first build takes 5 to 8 minutes."
+	@echo "Building with optimisation. On two cores, the first build takes 5 to 10 minutes."
 	@$(DOWNLOAD)
 	@rm -f $(CURRENT_STAMP) && touch $@.begun
 	@$(call COMPILE,release)
