@@ -145,8 +145,8 @@ class _Run:
         if self._profile.opening_blocks:
             self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
         schedule = self._prepare()
-        # A pair assumes a backlog, to treat both sides alike.
-        self._had_backlog = bool(self.pair) or self._session.has_backlog()
+        if self._profile.custom:  # A pair assumes a backlog, to treat both sides alike.
+            self._had_backlog = bool(self.pair) or self._session.has_backlog()
         if self._may_queue():
             self._session.restart(self._generation)
         self._measure_blocks(schedule, is_opening=False)
