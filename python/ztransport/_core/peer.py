@@ -40,9 +40,9 @@ class Peer(PeerHandle):
     """A weak reference to the node that has dialled this peer. It is not set on an inbound peer."""
 
     _lanes: Any
-    """A publisher's lanes to this peer, or the `local_address` of a connection that has none."""
+    """A publisher's lanes to this peer, or the id of a connection that has none."""
 
-    _open_lanes: dict[str, dict[Peer, str | None]]
+    _open_lanes: dict[str, dict[Peer, int | None]]
     """At a gateway, this client's open lanes, with the broker connection that each has used."""
 
     _node_token: bytes

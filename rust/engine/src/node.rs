@@ -128,6 +128,9 @@ pub struct PeerInfo {
     pub address: String,
     /// This side's address; `None` while there is no connection.
     pub local_address: Option<String>,
+    /// Identifies the current connection, if there is one. The local address cannot: all Unix
+    /// sockets have the same, and TCP ports are reused.
+    pub connection_id: Option<u64>,
     /// The node id in the peer's HELLO.
     pub node_id: String,
     /// The address that the peer advertises; empty if it cannot be dialled.

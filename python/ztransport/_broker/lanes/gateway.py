@@ -42,7 +42,7 @@ class GatewayLanes:
         self._layout = brokers.partitions, brokers.count
         self._default_handler = node._handler("", False)
         self._loads: dict[zt.Peer, int] = {}
-        self._stopping: dict[zt.Peer, str | None] = {}
+        self._stopping: dict[zt.Peer, int | None] = {}
         """The connection on which each broker has last announced its stop."""
         brokers._node._handle(wire.STOPPING, self._note_stop, True)
         node._handle(wire.OPEN, self._open_lane, False)
@@ -93,7 +93,7 @@ class GatewayLanes:
                 broker, is_stopping = brokers.peers.get(partition % brokers.count), False
                 if broker is None or not broker._has_capacity:
                     is_stopping = self._has_sent_goaway(broker := brokers.at(partition))
-                connection = broker._local_address
+                connection = broker._connection_id
                 if is_stopping or (self._stopping.get(broker) == connection and used):
                     # It could wait for the next broker, and overtake those that this one refuses.
                     raise zt.ShuttingDown(f"the broker at {broker.address} is stopping").passed_on()
@@ -118,6 +118,6 @@ class GatewayLanes:
         return not has_queue
 
     async def _note_stop(self, message: zt.Message) -> None:
-        self._stopping[message.peer] = message.peer._local_address
+        self._stopping[message.peer] = message.peer._connection_id
         while message.peer.statistics().pending_calls:  # noqa: ASYNC110 - no event reports it
             await trio.sleep(_POLL_SECONDS)

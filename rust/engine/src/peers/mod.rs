@@ -579,6 +579,7 @@ impl Peers {
         Some(PeerInfo {
             address: address.unwrap_or_else(|| "unix:".to_owned()),
             local_address: conn.map(Connection::local_address),
+            connection_id: conn.map(|conn| conn.key.to_caller()),
             node_id: hello.map(|hello| hello.node_id.clone()).unwrap_or_default(),
             advertise: hello
                 .map(|hello| hello.advertise.clone())

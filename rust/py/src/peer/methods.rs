@@ -266,6 +266,11 @@ impl PeerHandle {
         self.info(|info| info.local_address.clone()).flatten()
     }
 
+    #[getter]
+    fn _connection_id(&self) -> Option<u64> {
+        self.info(|info| info.connection_id).flatten()
+    }
+
     /// The name that the peer sent in the handshake.
     #[getter]
     fn node_id(&self) -> Option<String> {
