@@ -9,6 +9,7 @@ gives the reason, and its tests are skipped. A toolchain that fails is an error.
 
 from __future__ import annotations
 
+import argparse
 import os
 import re
 import shutil
@@ -238,7 +239,10 @@ def build(out: Path, name: str) -> None:
 
 
 if __name__ == "__main__":
-    with_all = "--all" in sys.argv
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("--all", action="store_true", help="add those that only long tests need")
+    options = parser.parse_args()
     for client in BUILDERS:
-        if with_all or client not in FOR_TABLE:
-            build(Path(sys.argv[1]).absolute(), client)
+        if options.all or client not in FOR_TABLE:
+            build(options.folder.absolute(), client)
