@@ -2,7 +2,7 @@
 
 import itertools
 import random
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import pytest
@@ -12,6 +12,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
+from ztransport.broker import open_broker
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
 
@@ -115,3 +116,58 @@ async def test_large_and_small_messages_keep_their_order(hops):
             for _ in offsets:
                 nursery.start_soon(send)
     assert offsets == list(range(100))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_a_gateways_queue_overtakes_no_message_on_its_former_connection(is_lost, tmp_path):
+    async def send(number):
+        with suppress(zt.ConnectionLost):
+            offsets[number] = await publish(peer, "t", bytes(60_000), timeout=None)
+
+    def has_forwarded(count):
+        return gateway.node.peers[0].statistics().requests_running == count
+
+    offsets, aging = {}, zt.Limits(connection_age_max_ms=0 if is_lost else 300, redial_cap_ms=100)
+    async with (
+        roles.broker(limits=LIMITS) as broker,
+        linked(broker.node.address) as slow,
+        linked(slow.address, tmp_path / "s") as switch,
+        roles.gateway(switch.address, limits=aging) as gateway,
+        roles.client(gateway.node.address) as peer,
+        trio.open_nursery() as nursery,
+    ):
+        switch.server = None  # The connection gets no successor yet.
+        await send(0)
+        slow.stall()
+        onward, count = gateway.brokers.peers[0], 0
+        while not onward.statistics().pending_calls:
+            nursery.start_soon(send, count := count + 1)
+            await until(partial(has_forwarded, count))
+        switch.server = broker.node.address
+        if is_lost:
+            switch.cut()
+            switch.restore()
+        await until(lambda: not has_forwarded(count))
+        if not is_lost:
+            slow.restore()
+    assert count in offsets
+    assert is_lost or len(offsets) == count + 1
+    assert [offsets[number] for number in sorted(offsets)] == list(range(len(offsets)))
+
+
+@pytest.mark.slow
+async def test_a_restarted_broker_on_a_unix_socket_gets_messages_without_refusals(tmp_path):
+    address = f"unix:{tmp_path}/b"
+    broker = partial(open_broker, address, cluster=roles.CLUSTER, node_id="broker", tls=None)
+    async with (
+        roles.gateway(address, limits=LIMITS) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        for _ in range(2):
+            async with broker() as opened:
+                await until(lambda: opened.node.statistics().received.requests.messages)  # layout
+                await publish(peer, "t", b"")
+                faults = peer.statistics().received.faults.messages
+                assert [await publish(peer, "t", b"") for _ in range(5)] == [1, 2, 3, 4, 5]
+                assert peer.statistics().received.faults.messages == faults

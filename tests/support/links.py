@@ -1,6 +1,7 @@
 """A link to a server that can lag, stall or break. Unlike a relay, it drops no bytes."""
 
 import math
+import socket
 from contextlib import asynccontextmanager, suppress
 
 import trio
@@ -77,10 +78,15 @@ class Link:
 
 
 @asynccontextmanager
-async def linked(server=None):
-    """Yield a `Link` on loopback."""
-    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    link = Link(f"127.0.0.1:{listener.socket.getsockname()[1]}", server)
+async def linked(server=None, path=None):
+    """Yield a `Link` on loopback, or on a Unix socket at ``path``."""
+    if path is None:
+        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        link = Link(f"127.0.0.1:{listener.socket.getsockname()[1]}", server)
+    else:
+        bound = socket.create_server(str(path), family=socket.AF_UNIX)
+        listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
+        link = Link(f"unix:{path}", server)
     async with listener, trio.open_nursery() as nursery:
         await nursery.start(trio.serve_listeners, link._carry, [listener])
         yield link

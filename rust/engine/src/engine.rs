@@ -776,6 +776,15 @@ impl<O: Os> Engine<O> {
         (turn.calls).forward(connections, nodes, peers, forward, id, deadline)
     }
 
+    /// Ties a request that was just forwarded to the next hop's current connection. If it is still
+    /// queued when another takes over, it fails with a retry-safe `NoHandler` for `subject`.
+    #[inline]
+    pub fn pin_forwarded(&mut self, from: ConnectionKey, id: u64, subject: &str) {
+        if self.turn.calls.is_anything_waiting() {
+            self.turn.calls.pin(&self.turn.peers, from, id, subject);
+        }
+    }
+
     /// Forwards a one-way message, immediately or as soon as the next hop grants credit. The
     /// sender's credit is returned only then, so back-pressure from a slow receiver reaches the
     /// sender.

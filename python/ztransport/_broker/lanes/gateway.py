@@ -98,7 +98,7 @@ class GatewayLanes:
                     # It could wait for the next broker, and overtake those that this one refuses.
                     raise zt.ShuttingDown(f"the broker at {broker.address} is stopping").passed_on()
                 if used.setdefault(broker, connection) == connection:
-                    return message.forward(broker, wire.PLAIN)
+                    return message._forward_pinned(broker, wire.PLAIN)
             except (ConnectionError, zt.ShuttingDown, zt.Overloaded) as error:
                 del lanes[subject]
                 if isinstance(error, zt.ConnectFailed) and error.text.endswith(

@@ -34,6 +34,24 @@ pub struct Forward<'a> {
     pub metadata: &'a [u8],
 }
 
+/// Ties a queued request to one connection. On a later one it could overtake its predecessors,
+/// which may still be in transit on this one, or have failed with it and be retried.
+#[derive(Clone)]
+pub(super) struct Pinned {
+    /// `None` if that connection had already ended.
+    connection: Option<ConnectionKey>,
+    /// The subject that the request arrived on.
+    subject: Box<str>,
+}
+
+impl Pinned {
+    /// Returns the text of the caller's fault if the request must not be sent on `connection`.
+    pub(super) fn refusal(&self, connection: ConnectionKey) -> Option<String> {
+        let text = || format!("{} is not open: the next hop has reconnected", self.subject);
+        (self.connection != Some(connection)).then(text)
+    }
+}
+
 /// A one-way message that is queued until the next hop grants credit. Its sender gets credit back
 /// once it is forwarded.
 #[derive(Debug)]
@@ -101,6 +119,19 @@ impl Calls {
         let call = self.start(connections, nodes, peers, forward.to, request, caller)?;
         self.forwarded.entry(from).or_default().insert(id, call);
         Ok(())
+    }
+
+    /// Ties a forwarded request to its peer's current connection, unless it has been sent.
+    pub(crate) fn pin(&mut self, peers: &Peers, from: ConnectionKey, id: u64, subject: &str) {
+        let key = self.forwarded.get(&from).and_then(|own| own.get(&id));
+        if let Some(call) = key.and_then(|key| self.calls.get_mut(key.slot as usize))
+            && let Location::Waiting(unsent) = &mut call.location
+        {
+            unsent.pinned = Some(Pinned {
+                connection: peers.get(call.peer).ok().and_then(|peer| peer.current),
+                subject: subject.into(),
+            });
+        }
     }
 
     /// Forwards a one-way message, immediately or as soon as the next hop grants credit. The

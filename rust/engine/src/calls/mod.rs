@@ -27,7 +27,7 @@ use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{CallKey, ConnectionKey, PeerKey};
 use crate::os::{Os, Owner};
 use crate::peers::{Gone, Nodes, Peers};
-use forwarding::{fault, relay_reply};
+use forwarding::{Pinned, fault, relay_reply};
 use grpc::GrpcCall;
 use queue::Queue;
 
@@ -89,6 +89,7 @@ struct Unsent {
     body: Bytes,
     metadata: Box<[u8]>,
     is_batched: bool,
+    pinned: Option<Pinned>,
 }
 
 impl Unsent {
@@ -99,6 +100,7 @@ impl Unsent {
             body: request.body.into_bytes(),
             metadata: request.metadata.into(),
             is_batched: request.is_batched,
+            pinned: None,
         }
     }
 }

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use ztransport_proto::event::{Body, SendError};
-use ztransport_proto::fault::Retry;
+use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::Limit;
 use ztransport_proto::time::Time;
 
+use super::forwarding::fault;
 use super::grpc::GrpcCall;
 use super::queue::Queue;
 use super::subjects::Offered;
@@ -168,6 +169,15 @@ impl Calls {
         let Location::Waiting(unsent) = &call.location else {
             return Offered::Consumed;
         };
+        if let (Some(pinned), Caller::Peer(from, id)) = (&unsent.pinned, call.caller)
+            && let Some(text) = pinned.refusal(connection)
+        {
+            queue.forget(key, call, unsent);
+            self.take(connections, key);
+            let code = FaultCode::NoHandler;
+            fault(connections, from, id, code, Retry::NotStarted, &text);
+            return Offered::Consumed;
+        }
         let origin = call.caller.of(key);
         let sent = connections.with(connection, |conn, now| {
             let codec = conn.codec.as_mut().ok_or(SendError::Closed)?;

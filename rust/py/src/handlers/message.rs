@@ -234,6 +234,18 @@ impl Message {
         result
     }
 
+    /// Forwards a request on the peer's current connection only. If it is still queued when the
+    /// peer gets another, its caller gets `NoHandler`, as for any closed lane.
+    fn _forward_pinned(&self, peer: &Bound<'_, PeerHandle>, subject: &str) -> PyResult<()> {
+        let py = peer.py();
+        self.forward(py, peer, Some(subject))?;
+        let Some(id) = self.envelope.request else {
+            return Ok(());
+        };
+        let (from, own) = (self.envelope.from, self.subject.to_str(py)?);
+        (self.engine()).with(py, |core| core.engine.pin_forwarded(from, id, own))
+    }
+
     /// Records that the message cannot be forwarded, as a refused `forward` does. If its handler
     /// then raises, a one-way message counts as ``undelivered``.
     fn _note_refused(&self) {
