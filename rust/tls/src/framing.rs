@@ -4,7 +4,7 @@
 //! without data, and saves rustls from shifting the rest of its buffer after each record.
 
 /// Size of a record header: content type, version and length.
-const HEADER_BYTES: usize = 5;
+pub(crate) const HEADER_BYTES: usize = 5;
 
 /// The longest record body that rustls accepts: 2^14 bytes plus the expansion allowed in TLS 1.2.
 const BODY_BYTES_MAX: usize = (1 << 14) + 2048;
@@ -46,7 +46,8 @@ impl Framing {
         taken
     }
 
-    fn body_bytes(&self) -> usize {
+    /// The length of the current record's body, once its header is complete.
+    pub(crate) fn body_bytes(&self) -> usize {
         let length = usize::from(u16::from_be_bytes([self.header[3], self.header[4]]));
         if length > BODY_BYTES_MAX { 0 } else { length }
     }

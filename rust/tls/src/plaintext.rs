@@ -4,11 +4,8 @@ use std::io::{self, BufRead};
 
 use rustls::Connection;
 
+use crate::copies::append;
 use crate::error::Error;
-
-/// The most bytes that `append` copies at once, few enough that `memcpy` avoids the sometimes slow
-/// instruction `rep movsb`.
-const COPY_BYTES: usize = 2 * 1024;
 
 /// Appends all of the connection's decrypted data to `plain`.
 pub(crate) fn take_plaintext(
@@ -27,15 +24,5 @@ pub(crate) fn take_plaintext(
             Err(error) => return Err(Error::protocol(error)),
         };
         reader.consume(taken);
-    }
-}
-
-/// Appends in pieces small enough that `memcpy` does not use `rep movsb`. On some processors that
-/// instruction is many times slower when source and destination are less than 32 bytes apart modulo
-/// the page size.
-fn append(plain: &mut Vec<u8>, chunk: &[u8]) {
-    plain.reserve(chunk.len());
-    for piece in chunk.chunks(COPY_BYTES) {
-        plain.extend_from_slice(piece);
     }
 }
