@@ -344,3 +344,28 @@ def test_a_stored_capacity_search_gives_the_same_decision_in_python_and_json(sto
             assert found == pytest.approx(figures, rel=0.01)
     done = ztransport("bench", "report", record, "--p99", "5ms")
     assert done.returncode in (0, 3), done.stderr  # Status 3: too few windows for a verdict.
+
+
+@releases_with("servicer")
+def test_a_stored_run_of_a_servicer_keeps_its_background_work_and_each_second(stored, expected):
+    runs = load(stored / "record")
+    wanted = expected["servicer"]
+    assert [runs.rate, runs.p99_ms] == wanted["asked"]
+    (row,) = (one for one in results(runs) if one["offered_rate"] == runs.rate)
+    assert subset(row, wanted["row"]) == pytest.approx(wanted["row"], rel=0.01)
+    (sustained,) = (one for one in runs.run.windows if one.get("unbroken"))
+    assert sustained["per_second"] == wanted["per_second"]
+
+
+@releases_with("pair")
+def test_a_stored_comparison_of_two_versions_keeps_its_verdict_and_exit_codes(stored, expected):
+    sides = stored / "pair/before", stored / "pair"
+    wanted = expected["pair"]
+    assert [sum(load(side)["count"]) for side in sides] == wanted["counts"]
+    change = json.loads(ztransport("bench", "report", sides[1], "--json").stdout)["change"]
+    assert change["verdict"] == wanted["verdict"]
+    found = {name: change[f"{name}_percent"] for name in wanted["percent"]}
+    assert found == pytest.approx(wanted["percent"], rel=0.01)
+    for threshold, code in wanted["gates"]:
+        gate = ztransport("bench", "compare", *sides, "--metric", "cpu", "--threshold", threshold)
+        assert gate.returncode == code
