@@ -31,21 +31,11 @@ bench: $(BUILD_STAMP) bench-setup ## measure what encryption costs, in the proce
 notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in JupyterLab
 	$(BIN)/jupyter lab $(NOTEBOOK_ARGS) notebooks/tls_or_proxy.ipynb
 
-test: $(CURRENT_STAMP) $(TEST_STAMP) ## run the quick tests of Rust and Python
-	@echo "Compiling and running the Rust tests"
-	@$(CARGO_TEST) $(QUICK_CRATES) --tests --quiet
-	@echo "Running the Python tests"
-	@$(PYTEST) $(OWN_TESTS) -m "not slow and not tools" $(PYTEST_ARGS)
+test: $(CURRENT_STAMP) $(TEST_STAMP) quick-rust quick-python ## run the quick tests of Rust, Python and the benchmark
 	@echo "The quick tests passed. 'make test-all' adds the slow ones, the model checkers, the"
-	@echo "simulators, safe mode, the benchmark's own tests, and Java, Go and Node peers."
+	@echo "simulators, safe mode, the benchmark's longer runs, and Java, Go and Node peers."
 
-test-slow: develop ## run the slow tests, model checkers, simulators and safe mode
-	$(CARGO_TEST) $(OTHER_CRATES) --doc --quiet
-	$(CARGO_TEST) $(OTHER_CRATES) --tests --quiet -- --ignored
-	$(CARGO_TEST) $(SLOW_CRATES) --doc --quiet
-	$(CARGO_TEST) $(SLOW_CRATES) --tests --quiet -- --include-ignored
-	$(PYTEST) $(OWN_TESTS) -m "slow and not tools" $(PYTEST_ARGS)
-	ZTRANSPORT_SAFE_MODE=1 $(PYTEST) --dist=worksteal -m "not tools" tests/core $(PYTEST_ARGS)
+test-slow: develop slow-rust slow-python ## run the slow tests, model checkers, simulators and safe mode
 
 test-all: test test-slow test-tools ## run both, and the tests of the benchmark and with other programs
 

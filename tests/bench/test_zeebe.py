@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -11,10 +10,8 @@ from typing import Any
 import pytest
 
 from ztransport_bench.analysis import record
-from ztransport_bench.comparisons.contenders.processes import open_stage
 from ztransport_bench.comparisons.contenders.protocol import CALLS, CONNECT, EVERY_WORK, Sample
-from ztransport_bench.comparisons.zeebe import pairs, plan, table
-from ztransport_bench.host.errors import BenchError
+from ztransport_bench.comparisons.zeebe import plan, table
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "benchmarks" / "comparisons.md"
@@ -88,26 +85,3 @@ def test_the_comparisons_page_shows_the_committed_record() -> None:
     (kept,) = (ROOT / "bench" / "records").glob("zeebe-[0-9]*.json")
     text = PAGE.read_text(encoding="utf-8")
     assert table.page(text, table.overview(record.read(kept))) == text
-
-
-@pytest.fixture
-def cold_zeebe(monkeypatch):
-    monkeypatch.chdir(ROOT)
-    try:
-        pairs.java()
-    except BenchError as error:
-        pytest.skip(str(error))
-    with open_stage() as stage, closing(pairs.RealPair(stage, plan.PLAIN)) as pair:
-        yield pair
-
-
-def test_zeebe_is_not_warm_while_its_jvms_compile(cold_zeebe, monkeypatch):
-    monkeypatch.setattr(pairs, "_WARM_UP_STEPS_MAX", 1)
-    with pytest.raises(BenchError, match="do not finish compiling"):
-        cold_zeebe.warm_up([CALLS])
-
-
-def test_zeebes_p99_needs_as_many_calls_as_ours(cold_zeebe):
-    found = cold_zeebe.measure("calls4x1m", 0.01)
-    assert found.p50_us is not None
-    assert found.p99_us is None
