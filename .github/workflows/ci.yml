@@ -6,6 +6,11 @@ on:
   pull_request:
   workflow_call:
 
+# A new push cancels the run of the one before it. A release has a group of its own.
+concurrency:
+  group: ci-${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
 permissions:
   contents: read
 
@@ -45,7 +50,20 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: make test-oldest test-trios
 
-  test:
+  # Rust's tests do not depend on Python, so they run once for each processor.
+  rust:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: Swatinem/rust-cache@v2
+      - run: make quick-rust slow-rust
+
+  python:
     strategy:
       fail-fast: false
       matrix:
@@ -59,7 +77,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - uses: Swatinem/rust-cache@v2
-      - run: make test test-slow explore
+      - run: make quick-python slow-python explore
 
   # grpcio has no wheel for 3.14t, so the job above skips its tests there. This one compiles it, and
   # pip's cache keeps the result until the locked requirements change.
@@ -74,7 +92,7 @@ jobs:
           cache: pip
           cache-dependency-path: requirements/dev.txt
       - uses: Swatinem/rust-cache@v2
-      - run: make test test-slow GRPCIO=yes
+      - run: make quick-python slow-python GRPCIO=yes
 
   interoperability:
     runs-on: ubuntu-24.04
