@@ -373,7 +373,7 @@ class VirtualRun(runner._Run):
         self.now, self.window_s, self.reasons = 0.0, window_s, iter(reasons)
 
     def _restart(self, _generation: int) -> None:
-        self.now += self._start_s
+        self.now += self._profile.start_s * len(self._profile.variants)
 
     def _prepare(self) -> Schedule:
         return schedule_of(self._profile, self.latency_s)

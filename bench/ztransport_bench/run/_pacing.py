@@ -1,4 +1,4 @@
-"""Fits a run into its time limit without losing a block, which every interval needs.
+"""The time budget of a run, which fits it into its limit without losing a block.
 
 A block's first round of each load is essential. The further rounds share the time that is left. If
 not even the essential ones fit, the last blocks keep the processes of the one before them. That
@@ -7,35 +7,107 @@ saves the starts and new connections, and widens the intervals, whose unit is th
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, groupby
 from statistics import fmean
 
+from ztransport_bench.analysis.intervals import BLOCKS_MIN
+from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run.blocks import Cell, Place
 
 MARGIN_S = 4.0
 """The time that is kept free, for the errors of the estimates."""
 LEAD_WEIGHT = 2.0
 """The leading workload gives the answer, so its share of rounds is this many times the others'."""
+REPEATS_SHARE_MAX = 0.5
+"""The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
+for calibration and for measurements that overrun.
+"""
+CALIBRATION_S, SEARCH_BLOCK_S, SEARCH_FACTOR = 25.0, 22.5, 1.5
+"""A run with a staircase aims at `CALIBRATION_S`, plus `SEARCH_BLOCK_S` per block and workload,
+so a cluster ends within four minutes even after three sustained loads. A slow server gets this
+factor times its other windows instead. The staircase has the time that those leave.
+"""
+USUAL_PACE, USUAL_PACE_WEIGHT_S = 1.5, 30.0
+"""A default run takes this multiple of its plan, which omits calibration and opening connections.
+The progress line assumes so at first, and weighs that like this many seconds of its own pace.
+"""
 
 Block = Sequence[Place]
 
 
 class Pacing:
-    """Estimates times from the latest windows. Pure: it neither measures nor reads a clock."""
+    """Decides what there is time for, from the plan and the latest windows."""
 
-    def __init__(self, lead: Container[str]) -> None:
-        self.restart_s, self._lead = 0.0, lead
+    def __init__(self, profile: Profile, clock: Callable[[], float]) -> None:
+        self._profile = profile
+        self._lead = profile.lead
+        self._clock = clock
+        self.started = self._planned_at = clock()
+        self.restart_s = self._start_s = self._planned_s = self._left_s = 0.0
+        self._end = self._search_end = math.inf
+        self._cell_s: dict[Cell, float] = {}
         self._warm_s: dict[Cell, float] = {}
         """The time of a window on open connections."""
         self._cold_s: dict[Cell, float] = {}
         """The time of the first window after a restart, which may start servers and connect."""
         self._seen = set[Cell]()
 
-    def expect(self, planned_s: Mapping[Cell, float]) -> None:
-        """Assume these times until windows are measured."""
-        self._warm_s = {**planned_s, **self._warm_s}
+    def plan(
+        self,
+        profile: Profile,
+        blocks: Sequence[Block],
+        expected_s: Callable[[Cell], float],
+        searches: int,
+        *,
+        is_opening: bool,
+    ) -> None:
+        """Set the time by which these blocks, and their staircases, should end."""
+        self._profile = profile
+        self._cell_s = {cell: expected_s(cell) for cell in {one.cell for one in chain(*blocks)}}
+        self._warm_s = {**self._cell_s, **self._warm_s}
+        self._start_s = profile.start_s * len(profile.variants)
+        if profile.custom and profile.custom.handler:  # Slow start-ups overlap at best.
+            self._start_s += profile.custom.handler.start_s
+        planned_s = [sum(map(self._expected_s, places)) for places in blocks]
+        # The later workloads are not calibrated during the opening, so their time is a guess.
+        later_s = profile.seconds_expected - profile.opening().seconds_expected if is_opening else 0
+        self._planned_s = self._left_s = sum(planned_s) + later_s
+        self._planned_at = self._clock()
+        # If calibration finds slow windows, the run still gets time for the blocks of a verdict.
+        lacking = BLOCKS_MIN if is_opening else BLOCKS_MIN - profile.opening_blocks
+        needed = self._clock() + sum(planned_s[:lacking])
+        self._end = max(self.started + profile.seconds_expected, needed) + profile.spare_s
+        search_s = max(SEARCH_BLOCK_S * searches * len(blocks), SEARCH_FACTOR * self._left_s)
+        self._search_end = self.started + CALIBRATION_S + search_s
+
+    def _expected_s(self, place: Place) -> float:
+        return self._cell_s[place.cell] + (0 if place.order else self._start_s)
+
+    def allowed_s(self) -> float:
+        """Return the time until the run's limit, which is negative once that has passed."""
+        return self._end - self._clock() if self._profile.has_time_limit else math.inf
+
+    def remaining_s(self) -> float:
+        """Estimate the time until the last block ends, for the progress line."""
+        if self._profile.is_ladder:
+            return max(0.0, self._left_s, self._search_end - self._clock())
+        assumed = USUAL_PACE if self._profile.opening_blocks else 1.0
+        spent_s = self._clock() - self._planned_at + assumed * USUAL_PACE_WEIGHT_S
+        done_s = self._planned_s - self._left_s + USUAL_PACE_WEIGHT_S
+        return max(0.0, min(self._left_s * spent_s / done_s, self.allowed_s()))
+
+    def end_of_search(self, turns: int) -> float:
+        """Return when the first of these turns of staircases must end."""
+        now = self._clock()
+        return now + (self._search_end - now - self._left_s) / turns
+
+    def can_repeat(self, place: Place) -> bool:
+        """Whether there is time to measure a disturbed window again."""
+        kept_s = (1 - REPEATS_SHARE_MAX) * self._profile.spare_s
+        return self._end - self._clock() - self._left_s - self._cell_s[place.cell] > kept_s
 
     def restarted(self, seconds: float) -> None:
         """Note a restart of all processes."""
@@ -48,29 +120,30 @@ class Pacing:
         else:
             self._cold_s[cell] = seconds
         self._seen.add(cell)
+        self._left_s -= self._expected_s(place)
 
-    def can_restart(self, blocks: Sequence[Block], left_s: float) -> bool:
+    def can_restart(self, blocks: Sequence[Block]) -> bool:
         """Whether the first of the remaining blocks can have new processes."""
         warm_s = sum(self._warm_s[one.cell] for one in chain(*blocks[1:]) if not one.round)
-        return self.restart_s + self._essential_s(blocks[0]) + warm_s < left_s - MARGIN_S
+        return self.restart_s + self._essential_s(blocks[0]) + warm_s < self.allowed_s() - MARGIN_S
 
-    def kept(
-        self, places: Block, later: Sequence[Block], left_s: Callable[[], float]
-    ) -> Iterator[Place]:
+    def kept(self, places: Block, later: Sequence[Block]) -> Iterator[Place]:
         """Yield those of a block's windows that fit, in whole rounds."""
         later_s = sum(self.restart_s + self._essential_s(block) for block in later)
-        spare_s = left_s() - MARGIN_S - later_s - self._essential_s(places)
+        spare_s = self.allowed_s() - MARGIN_S - later_s - self._essential_s(places)
         shares = self._shares([one.cell for one in chain(places, *later) if one.round], spare_s)
         planned = Counter(_load(one) for one in {_round(one): one for one in places}.values())
+        left_s = self._left_s - sum(map(self._expected_s, places))
         done = 0
         for (*_, number), found in groupby(places, _round):
             own = list(found)
             share = shares[own[0].cell.workload in self._lead]
             is_due = number <= round(share * (planned[_load(own[0])] - 1)) or share == 1
             needed_s = self._essential_s(places[done:]) + sum(self._warm_s[one.cell] for one in own)
-            if not number or (is_due and needed_s + later_s < left_s() - MARGIN_S):
+            if not number or (is_due and needed_s + later_s < self.allowed_s() - MARGIN_S):
                 yield from own
             done += len(own)
+        self._left_s = left_s
 
     def _shares(self, further: Sequence[Cell], spare_s: float) -> tuple[float, float]:
         """Return the shares of these windows that fit: of the other workloads, and of the lead."""

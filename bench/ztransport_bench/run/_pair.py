@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import time
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 
 import psutil
@@ -14,21 +16,30 @@ from ztransport_bench.host import _git
 from ztransport_bench.plan._before import Before
 from ztransport_bench.plan._checkout import OWN_PACKAGES, is_installed
 from ztransport_bench.plan.handler import Handler
-from ztransport_bench.plan.workloads import Workload
-from ztransport_bench.run import calibration, manifest
+from ztransport_bench.plan.workloads import Profile
+from ztransport_bench.run import _turns, calibration, manifest
 from ztransport_bench.run.calibration import Calibration
-from ztransport_bench.run.driver import KEPT_WARM_UP_SHARE
+from ztransport_bench.run.driver import KEPT_WARM_UP_SHARE, Asked
+from ztransport_bench.run.session import Session
 from ztransport_bench.run.stack import Stack
+
+IDLE_S = 10.0
+"""The longest period of a background task that a run is sure to notice."""
 
 
 class Pair:
     """The record of the earlier code, in a subfolder of the new code's. Raises BenchError."""
 
-    def __init__(self, new: RunDirectory, work: Workload) -> None:
+    def __init__(self, new: RunDirectory, profile: Profile) -> None:
+        work = profile.custom
+        assert work is not None  # checked by the caller
         assert work.handler is not None  # `--before` is refused without one
         assert work._before is not None  # checked by the caller
         self._new, self._work, self._software = new, work._earlier(), work._before.software
         self._sides = _sides(work._before, work.handler, new.manifest["environment"])
+        self.idle_s = min(IDLE_S, profile.open_s * profile.blocks)  # A short run stays short.
+        self._latest: dict[str, Asked] = {}
+        """The latest window of each variant."""
         path = new.path / BEFORE
         if new.windows:
             self.earlier = RunDirectory.resume(path)
@@ -46,10 +57,20 @@ class Pair:
         for side, sizes in files.items():
             self._sides[side]["stored_bytes"] = sum(sizes.values())
 
-    def note_idle(self, variant: str, spent: Record | None, *, is_before: bool) -> None:
-        """Keep what a side's server did in the wait after the last block."""
-        if spent:
-            self._sides[BEFORE if is_before else AFTER]["idle"][variant] = spent
+    def append(self, spec: Asked, window: Record) -> None:
+        """Store a short window of the earlier code."""
+        self._latest[spec.variant.name] = spec
+        self.earlier.append(window)
+
+    def await_background(self, session: Session, tell: Callable[[str], None]) -> None:
+        """Leave both sides idle, so that a task with a long period shows what it has put off."""
+        tell(f"watching for background work: {self.idle_s:.2g} s without load")
+        time.sleep(self.idle_s)
+        for spec, side in product(self._latest.values(), (AFTER, BEFORE)):
+            if spent := session._since_last_window(_turns.of_side(spec, is_before=side == BEFORE)):
+                self._sides[side]["idle"][spec.variant.name] = spent
+        session.hosts.broker.raise_handler_failure()
+        self.update()
 
     def update(self) -> None:
         """Bring both manifests up to date."""

@@ -6,11 +6,10 @@ import math
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, replace
-from itertools import chain, groupby, pairwise, product
+from itertools import chain, groupby, pairwise
 from pathlib import Path
 
 from ztransport_bench.analysis import _background, statistics, validity
-from ztransport_bench.analysis.intervals import BLOCKS_MIN
 from ztransport_bench.analysis.record import Record, RunDirectory, timestamp
 from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.plan import variants
@@ -30,29 +29,14 @@ from ztransport_bench.run.session import Session
 __all__ = ["faults", "run", "window"]
 
 REPEATS_MAX = 3
-REPEATS_SHARE_MAX = 0.5
-"""The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
-for calibration and for measurements that overrun.
-"""
 PROVISIONAL_S, OPENING_S = 22.0, 24.0
 """The first provisional result follows the first block, or the opening blocks if there are any.
 After this many seconds it is shown as soon as the current pass over the variants ends. The opening
 gets longer, because its passes are short and each further block narrows the interval severalfold.
 """
 FIRST_ROUNDS_S = 3.0
-_IDLE_S = 10.0
-"""The longest period of a background task that a run with `--before` is sure to notice."""
 ISOLATED_WARM_UP_S = 2.0
 """The load that a server gets before sustained load, if it was started for that alone."""
-CALIBRATION_S, SEARCH_BLOCK_S, SEARCH_FACTOR = 25.0, 22.5, 1.5
-"""A run with a staircase aims at `CALIBRATION_S`, plus `SEARCH_BLOCK_S` per block and workload,
-so a cluster ends within four minutes even after three sustained loads. A slow server gets this
-factor times its other windows instead. The staircase has the time that those leave.
-"""
-_USUAL_PACE, _USUAL_PACE_WEIGHT_S = 1.5, 30.0
-"""A default run takes this multiple of its plan, which omits calibration and opening connections.
-The progress line assumes so at first, and weighs that like this many seconds of its own pace.
-"""
 
 Told = Callable[[str], None]
 Shown = Callable[[RunDirectory], None]
@@ -129,19 +113,16 @@ class _Run:
         self._verified = set[variants.Variant]()
         self._peaks: dict[tuple[str, str], float] = {}
         """The latest closed-loop throughput, by workload and variant."""
-        self._latest: dict[str, Asked] = {}
-        """The latest window of each variant."""
         self._had_backlog = False
         """Whether the calibration left the user's servers with work to do."""
         self._seed = record.manifest["seed"]
-        self._pacing = Pacing(profile.lead)
         self._searches: list[Search] = []
         self._generation = 1 + max((one["generation"] for one in record.windows), default=-1)
-        self.pair = Pair(record, profile.custom) if profile.custom and profile._before else None
+        self.pair = Pair(record, profile) if profile._before else None
 
     def measure(self) -> None:
         """Take the missing measurements until time runs out, but at least one full repetition."""
-        self._started = time.monotonic()
+        self._pacing = Pacing(self._profile, time.monotonic)
         if self._profile.opening_blocks:
             self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
         schedule = self._prepare()
@@ -151,22 +132,7 @@ class _Run:
             self._session.restart(self._generation)
         self._measure_blocks(schedule, is_opening=False)
         if self.pair:
-            self._await_background(self.pair)
-
-    def _await_background(self, pair: Pair) -> None:
-        """Leave both sides idle, so that a task with a long period shows what it has put off."""
-        self._progress(f"watching for background work: {self._idle_s:.2g} s without load")
-        time.sleep(self._idle_s)
-        for spec, is_before in product(self._latest.values(), (False, True)):
-            spent = self._session._since_last_window(_turns.of_side(spec, is_before=is_before))
-            pair.note_idle(spec.variant.name, spent, is_before=is_before)
-        self._session.hosts.broker.raise_handler_failure()
-        pair.update()
-
-    @property
-    def _idle_s(self) -> float:
-        """The length of that wait. A short run stays short."""
-        return min(_IDLE_S, self._profile.open_s * self._profile.blocks) if self.pair else 0.0
+            self.pair.await_background(self._session, self._progress)
 
     def measure_unbroken(self, cell: Cell) -> None:
         """Take and store one long window. It is never repeated: that would hide what it saw."""
@@ -204,33 +170,17 @@ class _Run:
             done = {one for one in done if one[0] < profile.blocks - 1}
         left = [one for one in schedule.places() if (one.block, one.round, one.cell) not in done]
         blocks = [list(places) for _, places in groupby(left, lambda place: place.block)]
-        self._start_s = profile.start_s * len(profile.variants)
-        if profile.custom and profile.custom.handler:  # Slow start-ups overlap at best.
-            self._start_s += profile.custom.handler.start_s
-        planned_s = [sum(map(self._expected_s, places)) for places in blocks]
-        # The later workloads are not calibrated during the opening, so their time is a guess.
-        later_s = profile.seconds_expected - profile.opening().seconds_expected if is_opening else 0
-        self._planned_s = self._left_s = sum(planned_s) + later_s
-        self._planned_at = time.monotonic()
-        self._pacing.expect({one.cell: schedule.expected_s(one.cell) for one in left})
-        # If calibration finds slow windows, the run gets time for the `BLOCKS_MIN` blocks that a
-        # verdict on significance needs.
-        lacking = BLOCKS_MIN if is_opening else BLOCKS_MIN - profile.opening_blocks
-        needed = time.monotonic() + sum(planned_s[:lacking])
-        self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
-        self._deadline = self._end if profile.has_time_limit else math.inf
-        usual_s = SEARCH_BLOCK_S * len(self._searches) * len(blocks)
-        self._search_end = (
-            self._started + CALIBRATION_S + max(usual_s, SEARCH_FACTOR * self._left_s)
+        self._pacing.plan(
+            profile, blocks, schedule.expected_s, len(self._searches), is_opening=is_opening
         )
         for number, places in enumerate(blocks):
-            if number and time.monotonic() > self._deadline:
+            if number and self._pacing.allowed_s() < 0:
                 break
             if not number or self._needs_restart(number, blocks[number:]):
                 self._restart(self._generation)
             self._measure_block(places, blocks[number + 1 :])
             self._search(places[0].block, len(blocks) - number)
-            can_wait = time.monotonic() + self._pacing.restart_s < self._started + OPENING_S
+            can_wait = time.monotonic() + self._pacing.restart_s < self._pacing.started + OPENING_S
             is_early = places[0].block + 1 < profile.opening_blocks and can_wait
             if not is_early and (is_opening or places is not blocks[-1]):
                 self._show()
@@ -240,7 +190,7 @@ class _Run:
         if number % self._profile.blocks_per_generation:
             return False
         # With a single generation, the workloads that skip the opening would have no interval.
-        return number == 1 or self._pacing.can_restart(blocks, self._deadline - time.monotonic())
+        return number == 1 or self._pacing.can_restart(blocks)
 
     def _restart(self, generation: int) -> None:
         if generation != self._session.generation:
@@ -252,28 +202,22 @@ class _Run:
     def _search(self, block: int, blocks_left: int) -> None:
         """Give each workload's staircase its share of the time that the other windows leave."""
         for done, search in enumerate(self._searches):
-            now, turns = time.monotonic(), blocks_left * len(self._searches) - done
-            end = now + (self._search_end - now - self._left_s) / turns
+            end = self._pacing.end_of_search(blocks_left * len(self._searches) - done)
             for place, seconds in search.places(block, self._record.windows, end):
                 self._tell(place)
                 spec = self._schedule.step(place, self._peak(place.cell), seconds)
                 self._record.append({**self._measured(place, spec), "staircase": True})
-
-    def _expected_s(self, place: Place) -> float:
-        return self._schedule.expected_s(place.cell) + (0 if place.order else self._start_s)
 
     def _measure_block(self, places: list[Place], later: list[list[Place]]) -> None:
         """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
         if may_queue := self._may_queue():
             places = _lightest_first(places)
-        due = self._started + (OPENING_S if self._profile.opening_blocks else PROVISIONAL_S)
+        due = self._pacing.started + (OPENING_S if self._profile.opening_blocks else PROVISIONAL_S)
         if not self._record.windows:  # even after a slow calibration, show more than one round
             due = max(due, time.monotonic() + FIRST_ROUNDS_S)
-        kept = self._pacing.kept(places, later, lambda: self._deadline - time.monotonic())
-        left_s = self._left_s - sum(map(self._expected_s, places))
-        for before, place in pairwise(chain(places[:1], kept)):
-            if place.block and time.monotonic() > self._deadline:
+        for before, place in pairwise(chain(places[:1], self._pacing.kept(places, later))):
+            if place.block and self._pacing.allowed_s() < 0:
                 return
             if time.monotonic() > due and not self._has_shown and not place.is_in_round_of(before):
                 self._show()
@@ -281,8 +225,6 @@ class _Run:
             if not self._measure_place(place) and self._schedule.is_only_window(place.cell):
                 disturbed.append(place)
             self._pacing.measured(place, time.monotonic() - begun)
-            self._left_s -= self._expected_s(place)
-        self._left_s = left_s
         if may_queue:  # A repeat would come after the closed loops.
             return
         # A ladder judges a rate by all its requests, so a repeat would replace nothing.
@@ -290,13 +232,8 @@ class _Run:
             disturbed = [
                 place
                 for place in disturbed
-                if self._has_time_to_repeat(place) and not self._measure_place(place)
+                if self._pacing.can_repeat(place) and not self._measure_place(place)
             ]
-
-    def _has_time_to_repeat(self, place: Place) -> bool:
-        needed_s = self._left_s + self._schedule.expected_s(place.cell)
-        kept_s = (1 - REPEATS_SHARE_MAX) * self._profile.spare_s
-        return self._end - time.monotonic() - needed_s > kept_s
 
     def _prepare(self) -> Schedule:
         return self._prepared(self._profile)
@@ -348,24 +285,15 @@ class _Run:
         return bool(found["valid"]) or not validity.is_of_the_machine(found["reasons"])
 
     def _tell(self, place: Place) -> None:
-        cell, now = place.cell, time.monotonic()
-        left_s = min(self._left_s * self._pace(), self._deadline - now)
-        left_s = round(
-            max(0.0, max(self._left_s, self._search_end - now) if self._searches else left_s)
-        )
+        cell = place.cell
+        left_s = round(self._pacing.remaining_s())
         left_s += round(self._profile.unbroken_s()) if self._profile.checks_tail else 0
-        left_s += round(self._idle_s)
+        left_s += round(self.pair.idle_s) if self.pair else 0
         self._progress(
             f"block {place.block + 1}/{self._profile.blocks}, "
             f"{left_s // 60}:{left_s % 60:02d} left: {cell.variant}, {cell.workload}, "
             f"{cell.load} loop"
         )
-
-    def _pace(self) -> float:
-        """Estimate the seconds that a planned second takes. Only the progress line uses this."""
-        assumed = _USUAL_PACE if self._profile.opening_blocks else 1.0
-        spent_s, done_s = time.monotonic() - self._planned_at, self._planned_s - self._left_s
-        return (spent_s + assumed * _USUAL_PACE_WEIGHT_S) / (done_s + _USUAL_PACE_WEIGHT_S)
 
     def _calibrate(self, name: str) -> None:
         """Find a workload's concurrency and offered rates, and record them."""
@@ -411,12 +339,12 @@ class _Run:
     def _window(self, place: Place) -> Record:
         cell = place.cell
         own = cell.workload, cell.variant
-        spec = self._latest[cell.variant] = self._schedule.asked(place, self._peak(cell))
+        spec = self._schedule.asked(place, self._peak(cell))
         started_at, earlier_first = timestamp(), (place.block + place.round) % 2 == 1
         outcomes = _turns.measured(self._session, spec, earlier_first=earlier_first)
         found, *earlier = (window(place, spec, started_at, one) for one in outcomes)
         if self.pair:
-            self.pair.earlier.append(*earlier)
+            self.pair.append(spec, *earlier)
         if cell.rate is None and found["count"] and spec.variant != variants.REFERENCE:
             self._peaks[own] = found["count"] / found["seconds"] / spec.work.deliveries
         return found
