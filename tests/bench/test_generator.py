@@ -253,6 +253,22 @@ async def test_connections_are_reused_across_measurement_windows_until_a_window_
         assert node.statistics().accepted == 4
 
 
+async def test_kept_connections_carry_another_workload_within_the_credit_for_its_size() -> None:
+    sizes = set()
+    async with (
+        echo(limits=zt.Limits(connection_bytes_max=32 << 20)) as node,
+        generator() as running,
+    ):
+        node.handle("large", lambda message: sizes.add(len(message.payload)))
+        await running.measure(node.address, keep="a")
+        large = {"subject": "large", "payload_bytes": 1 << 20, "any_reply": True, "window": 512}
+        result = await running.measure(
+            node.address, keep="a", calls_max=128, seconds=ENDLESS_S, **large
+        )
+        assert (result["errors"], sizes, node.statistics().accepted) == ({}, {1 << 20}, 1)
+        assert result["in_flight_mean"] <= 32
+
+
 async def test_a_reply_of_the_wrong_length_is_counted_as_an_error() -> None:
     async with echo(lambda _: b"short") as node, generator() as running:
         result = await running.measure(node.address, load=rate(1_000))

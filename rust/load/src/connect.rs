@@ -71,11 +71,13 @@ impl Connects {
 impl Pattern for Connects {
     /// Sets the number of concurrent connections. An open loop has no limit: it dials on schedule,
     /// however many earlier connections are still pending.
-    fn begin(&mut self, spec: &Spec) {
+    fn begin(&mut self, spec: &Spec) -> Result<(), String> {
+        self.template = RequestTemplate::new(spec)?;
         self.at_once = match spec.load {
             Load::Closed {} => spec.connections * spec.window,
             Load::Open { .. } => usize::MAX,
         };
+        Ok(())
     }
 
     fn send(

@@ -136,11 +136,11 @@ fn measure_window(
     let spec = Spec::parse(line)?;
     let (mut bodies, schedule) = (spec.bodies()?, schedule(&spec, spec.seconds)?);
     kept.retain(|_, (_, used)| now_nanos() - *used < IDLE_NANOS_MAX);
-    let (mut clients, warm_up_s) = match spec.keep.as_ref().and_then(|name| kept.remove(name)) {
-        Some((clients, _)) => (clients, spec.kept_warm_up_s),
-        None => (Clients::dial(&spec)?, spec.warm_up_s),
+    let mut clients = match spec.keep.as_ref().and_then(|name| kept.remove(name)) {
+        Some((clients, _)) => clients,
+        None => Clients::dial(&spec)?,
     };
-    clients.pattern.begin(&spec);
+    let warm_up_s = clients.begin(&spec)?;
     let failures = clients.warm_up(&spec, &mut bodies, warm_up_s)?;
     write_line(output, &Output::Begin)?;
     if spec.gated && input.skip_until(b'\n')? == 0 {
@@ -193,6 +193,8 @@ pub(crate) fn about(mut output: impl Write) -> io::Result<()> {
 struct Clients {
     event_loop: EventLoop,
     pattern: Box<dyn Pattern>,
+    /// The subject and payload size of the previous measurement.
+    warm_for: Option<(String, usize)>,
 }
 
 impl Clients {
@@ -212,6 +214,21 @@ impl Clients {
         Ok(Clients {
             event_loop,
             pattern,
+            warm_for: None,
+        })
+    }
+
+    /// Prepares a measurement, and returns the seconds of its warm-up. Another subject or size
+    /// meets cold code and small buffers, so it gets as long as new connections do.
+    fn begin(&mut self, spec: &Spec) -> Result<f64, String> {
+        self.pattern.begin(spec)?;
+        let previous = self
+            .warm_for
+            .replace((spec.subject.clone(), spec.payload_bytes));
+        Ok(if previous == self.warm_for {
+            spec.kept_warm_up_s
+        } else {
+            spec.warm_up_s
         })
     }
 

@@ -32,9 +32,9 @@ pub(crate) enum SendResult {
 
 /// A load pattern, such as request/reply or publish/subscribe, with its connections.
 pub(crate) trait Pattern {
-    /// Sets the concurrency limit for a new measurement window. Nothing is in flight when this is
-    /// called.
-    fn begin(&mut self, spec: &Spec);
+    /// Prepares a new measurement window, whose workload may differ from the previous one's.
+    /// Nothing is in flight when this is called.
+    fn begin(&mut self, spec: &Spec) -> Result<(), String>;
 
     /// Tries to start one operation that was scheduled for the time `intended`.
     fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64)

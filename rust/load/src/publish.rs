@@ -241,7 +241,7 @@ impl PubSub {
 }
 
 impl Pattern for PubSub {
-    fn begin(&mut self, spec: &Spec) {
+    fn begin(&mut self, spec: &Spec) -> Result<(), String> {
         let each = match spec.load {
             Load::Closed {} => spec.window,
             Load::Open { .. } => spec.in_flight_max.div_ceil(spec.publishers),
@@ -251,6 +251,7 @@ impl Pattern for PubSub {
         for stream in &mut self.streams {
             stream.parked = 0;
         }
+        Ok(())
     }
 
     fn send(

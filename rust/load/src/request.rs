@@ -17,6 +17,8 @@ use crate::window::Window;
 /// Maximum number of requests in flight in an open loop, over all connections. It bounds
 /// `Requests::permits`, which takes 4 bytes for each.
 const PERMITS_MAX: usize = 1 << 20;
+/// Covers the chance excess of Poisson arrivals in a window that expects few.
+const PERMITS_MIN: usize = 1 << 10;
 
 pub(crate) struct Requests {
     connections: Connections,
@@ -24,8 +26,7 @@ pub(crate) struct Requests {
     /// sent on it now. The connection that has waited longest is first.
     permits: VecDeque<u32>,
     operations: Slab<InFlight>,
-    /// The number of concurrent requests that the peer allows on one connection.
-    credit: usize,
+    credit: Credit,
     template: RequestTemplate,
     target: Target,
 }
@@ -42,9 +43,12 @@ impl Requests {
         // gRPC needs no limit from the server here: calls beyond its stream limit queue in the
         // engine, and that wait counts as latency.
         let credit = if spec.is_grpc() {
-            CALLS_MAX as usize
+            Credit {
+                count: CALLS_MAX.into(),
+                bytes: u64::MAX,
+            }
         } else {
-            credit(&event_loop.engine, &connections, spec.payload_bytes)?
+            Credit::of(&event_loop.engine, &connections)?
         };
         Ok(Requests {
             credit,
@@ -84,14 +88,16 @@ impl Requests {
 impl Pattern for Requests {
     /// Sets how many concurrent requests each connection may have: as many as specified, but no
     /// more than the server's flow control allows.
-    fn begin(&mut self, spec: &Spec) {
+    fn begin(&mut self, spec: &Spec) -> Result<(), String> {
+        self.template = RequestTemplate::new(spec)?;
         let wanted = match spec.load {
             Load::Closed {} => spec.window,
-            Load::Open { .. } => PERMITS_MAX / spec.connections,
+            Load::Open { rate, .. } => open_permits(spec, rate).div_ceil(spec.connections),
         };
         let numbers = 0..spec.connections as u32;
-        let each = 0..wanted.min(self.credit);
+        let each = 0..wanted.min(self.credit.requests(spec.payload_bytes)?);
         self.permits = each.flat_map(|_| numbers.clone()).collect();
+        Ok(())
     }
 
     fn send(
@@ -205,17 +211,37 @@ impl Requests {
     }
 }
 
-/// The number of concurrent requests of `bytes` bytes that the peer's credit allows on one
-/// connection.
-fn credit(engine: &Engine, connections: &Connections, bytes: usize) -> Result<usize, String> {
-    let statistics = engine.peer_statistics(connections.peer(0));
-    let protocol = statistics.ok_or("the connection ended at once")?.protocol;
-    let by_bytes = protocol.request_credit_bytes / bytes.max(1) as u64;
-    match protocol.request_credit.min(by_bytes) {
-        0 => Err(format!(
-            "the peer takes no request of {bytes} bytes: its window is {} bytes",
-            protocol.request_credit_bytes
-        )),
-        credit => Ok(credit as usize),
+/// More permits than an open loop sends requests, so that none waits for one. Always making
+/// `PERMITS_MAX` would take a noticeable part of a short window.
+fn open_permits(spec: &Spec, rate: f64) -> usize {
+    let seconds = spec.seconds + spec.warm_up_s.max(spec.kept_warm_up_s);
+    ((2.0 * rate * seconds) as usize).clamp(PERMITS_MIN, PERMITS_MAX)
+}
+
+/// The flow-control credit that the peer grants a new connection.
+struct Credit {
+    count: u64,
+    bytes: u64,
+}
+
+impl Credit {
+    fn of(engine: &Engine, connections: &Connections) -> Result<Credit, String> {
+        let statistics = engine.peer_statistics(connections.peer(0));
+        let protocol = statistics.ok_or("the connection ended at once")?.protocol;
+        Ok(Credit {
+            count: protocol.request_credit,
+            bytes: protocol.request_credit_bytes,
+        })
+    }
+
+    /// The number of concurrent requests of `bytes` bytes that it allows.
+    fn requests(&self, bytes: usize) -> Result<usize, String> {
+        match self.count.min(self.bytes / bytes.max(1) as u64) {
+            0 => Err(format!(
+                "the peer takes no request of {bytes} bytes: its window is {} bytes",
+                self.bytes
+            )),
+            count => Ok(count as usize),
+        }
     }
 }

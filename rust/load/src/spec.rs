@@ -141,7 +141,7 @@ pub(crate) struct Spec {
     /// the same name reuses them.
     #[serde(default)]
     pub(crate) keep: Option<String>,
-    /// The warm-up in seconds when connections are reused, in place of `warm_up_s`.
+    /// The warm-up in seconds when connections are reused for the same subject and size.
     #[serde(default)]
     pub(crate) kept_warm_up_s: f64,
     pub(crate) seconds: f64,
