@@ -28,10 +28,10 @@ class SlowRun(runner._Run):
         self.now += 2 * self.slowness
         self._session.generation, self.connected = generation, set()
 
-    def _prepared(self, part):
-        self.now += 3 * self.slowness
-        found = dict.fromkeys(part.workloads, Calibration(5e-4, {}, False, 0.0, least_rate=1e4))
-        return Schedule(part, found, RATES, 1)
+    def _prepare(self):
+        self.now += 6 * self.slowness
+        found = dict.fromkeys(BRIEF.workloads, Calibration(5e-4, {}, False, 0.0, least_rate=1e4))
+        return Schedule(BRIEF, found, RATES, 1)
 
     def _window(self, place):
         cell = place.cell

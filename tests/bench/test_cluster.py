@@ -153,9 +153,9 @@ def test_only_the_pattern_cluster_publish_puts_a_gateway_before_the_queues():
 
 
 def test_the_default_run_opens_with_the_cluster_and_keeps_the_earlier_workloads():
-    assert (QUICK.opening().workloads, QUICK.opening().blocks) == (QUICK.workloads[:1], 3)
-    assert QUICK.blocks_of("cluster-json") == range(3, QUICK.blocks)
-    assert QUICK.blocks_of("grpc-128") == QUICK.blocks_of("connections-64-x1") == range(3, 9)
+    assert QUICK.lead == QUICK.workloads[:1] == ("cluster-echo",)
+    for name in ("cluster-json", "grpc-128", "connections-64-x1"):
+        assert QUICK.blocks_of(name) == range(6)
     order = QUICK.work("cluster-json")
     assert (len(order.payload), "items" in json.loads(order.payload)) == (order.payload_bytes, True)
 
@@ -168,8 +168,7 @@ def test_the_stated_rate_has_rounds_from_the_first_block_on_and_unshown_workload
         cell = Cell("tls", workload, "open" if rate else "closed", rate)
         return list(Counter(one.block for one in places if one.cell == cell).values())
 
-    assert rounds(QUICK.opening(), "cluster-echo", 2_000) == [7] * 3
-    assert rounds(QUICK, "cluster-echo", 2_000) == [7] * 3 + [28] * (QUICK.blocks - 3)
+    assert rounds(QUICK, "cluster-echo", 2_000) == [28] * 6
     assert rounds(QUICK, "request-128", None) == [1] * 6
 
 
@@ -185,6 +184,15 @@ def test_the_variants_of_a_round_share_arrival_times_that_no_other_round_has():
     seeds = {(number, line["load"]["seed"]) for number, line in lines}
     assert len(seeds) == len({seed for _, seed in seeds}) == 30
     assert len({line["keep"] for _, line in lines}) == 1
+
+
+def test_a_block_connects_once_for_its_requests_and_once_for_its_publishers():
+    brief = workloads.profile("brief").resolved({})
+    found = dict.fromkeys(brief.workloads, Calibration(0.0005, {}, True, 0.0, least_rate=2e4))
+    schedule = Schedule(brief, found, dict.fromkeys(brief.workloads, (2_000,)), 1)
+    own = (one for one in schedule.places() if (one.block, one.cell.variant) == (0, "tls"))
+    specs = [schedule.asked(place, 1e5) for place in own]
+    assert len({spec._load("")["keep"] for spec in specs if spec.work.is_cluster}) == 2
 
 
 def test_windows_at_a_low_rate_grow_until_there_is_a_p99_unless_seconds_is_given():

@@ -32,10 +32,6 @@ START_S = 0.4
 """The estimated time to start and stop one variant's processes, for planning."""
 VERDICT_BLOCKS = 6
 """The fewest blocks (repetitions) that give a verdict on significance."""
-OPENING_BLOCKS, OPENING_SHARE = 3, 0.25
-"""The number of blocks that measure only `Profile.lead`, and their share of the usual rounds. They
-give a first interval early.
-"""
 ONE_ROUND_S = 0.015
 P99_SAMPLES, P99_WINDOW_S_MAX = 1_200, 2.5
 """A p99 needs 1,000 samples. The windows at a rate that the user chose grow, up to this many
@@ -170,7 +166,6 @@ class Profile:
     """Whether the user chose `open_s`, which is then one window at every rate."""
     has_time_limit: bool = True
     """Whether the run drops rounds to end within `seconds_max`."""
-    is_opening: bool = False
     focus: Table = field(default_factory=dict)
     targets: tuple[Target, ...] = ()
     """External endpoints to measure instead of starting servers. `variants` holds their names."""
@@ -314,30 +309,9 @@ class Profile:
         """The workloads that are measured in closed loop alone."""
         return tuple(name for name, row in self.rows.items() if row.closed_only)
 
-    @property
-    def opening_blocks(self) -> int:
-        """The number of blocks at the start that briefly measure only the leading workloads."""
-        if self.is_opening:
-            return self.blocks
-        return min(OPENING_BLOCKS, max(0, self.blocks - VERDICT_BLOCKS)) if self.lead else 0
-
-    def opening(self) -> Profile:
-        """Return the plan of the `opening_blocks` alone."""
-        return replace(self, workloads=self.lead, blocks=self.opening_blocks, is_opening=True)
-
-    def share_of(self, block: int) -> float:
-        """The part of the usual rounds that a block gets."""
-        return OPENING_SHARE if block < self.opening_blocks else 1.0
-
     def blocks_of(self, name: str) -> range:
-        """The numbers of the blocks (repetitions) in which the named workload is measured.
-
-        Only the lead has the opening. A workload with few blocks gets those that follow it at once,
-        so that a run that is short of time keeps them.
-        """
-        if name in self.lead or not self.lead:
-            return range(self.blocks)
-        return range(self.opening_blocks, self.blocks)[: self.row(name).blocks]
+        """The numbers of the blocks (repetitions) in which the named workload is measured."""
+        return range(self.blocks)[: self.row(name).blocks if self.lead else None]
 
     def open_blocks_of(self, name: str) -> list[int]:
         """The numbers of the blocks that also measure the named workload in open loop."""
@@ -417,8 +391,8 @@ class Profile:
         rates = LADDER_RATES if self.is_ladder else rates
         known = self.rates or tuple(filter(None, [self.latency_rate_of(name)]))
         open_s = (rates - len(known)) * self.open_s + sum(self.open_s_at(at, name) for at in known)
-        open_s *= sum(map(self.share_of, self.open_blocks_of(name)))
-        closed_s = self.closed_s_of(name) * sum(map(self.share_of, self.blocks_of(name)))
+        open_s *= len(self.open_blocks_of(name))
+        closed_s = self.closed_s_of(name) * len(self.blocks_of(name))
         return (open_s * OPEN_OVERHEAD + closed_s * CLOSED_OVERHEAD) * self._count_of(name)
 
     @property

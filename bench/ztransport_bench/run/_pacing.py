@@ -30,10 +30,8 @@ CALIBRATION_S, SEARCH_BLOCK_S, SEARCH_FACTOR = 25.0, 22.5, 1.5
 so a cluster ends within four minutes even after three sustained loads. A slow server gets this
 factor times its other windows instead. The staircase has the time that those leave.
 """
-USUAL_PACE, USUAL_PACE_WEIGHT_S = 1.5, 30.0
-"""A default run takes this multiple of its plan, which omits calibration and opening connections.
-The progress line assumes so at first, and weighs that like this many seconds of its own pace.
-"""
+PLAN_WEIGHT_S = 30.0
+"""The progress line trusts the plan as much as this many seconds of the run's own pace."""
 
 Block = Sequence[Place]
 
@@ -41,47 +39,35 @@ Block = Sequence[Place]
 class Pacing:
     """Decides what there is time for, from the plan and the latest windows."""
 
-    def __init__(self, profile: Profile, clock: Callable[[], float]) -> None:
-        self._profile = profile
-        self._lead = profile.lead
-        self._clock = clock
-        self.started = self._planned_at = clock()
-        self.restart_s = self._start_s = self._planned_s = self._left_s = 0.0
-        self._end = self._search_end = math.inf
-        self._cell_s: dict[Cell, float] = {}
-        self._warm_s: dict[Cell, float] = {}
-        """The time of a window on open connections."""
-        self._cold_s: dict[Cell, float] = {}
-        """The time of the first window after a restart, which may start servers and connect."""
-        self._seen = set[Cell]()
-
-    def plan(
+    def __init__(
         self,
         profile: Profile,
         blocks: Sequence[Block],
         expected_s: Callable[[Cell], float],
-        searches: int,
-        *,
-        is_opening: bool,
+        clock: Callable[[], float],
+        started: float,
     ) -> None:
-        """Set the time by which these blocks, and their staircases, should end."""
         self._profile = profile
+        self._lead = profile.lead
+        self._clock = clock
         self._cell_s = {cell: expected_s(cell) for cell in {one.cell for one in chain(*blocks)}}
-        self._warm_s = {**self._cell_s, **self._warm_s}
+        self._warm_s = dict(self._cell_s)
+        """The time of a window on open connections."""
+        self._cold_s: dict[Cell, float] = {}
+        """The time of the first window after a restart, which may start servers and connect."""
+        self._seen = set[Cell]()
         self._start_s = profile.start_s * len(profile.variants)
         if profile.custom and profile.custom.handler:  # Slow start-ups overlap at best.
             self._start_s += profile.custom.handler.start_s
+        self._restart_s = self._start_s
         planned_s = [sum(map(self._expected_s, places)) for places in blocks]
-        # The later workloads are not calibrated during the opening, so their time is a guess.
-        later_s = profile.seconds_expected - profile.opening().seconds_expected if is_opening else 0
-        self._planned_s = self._left_s = sum(planned_s) + later_s
-        self._planned_at = self._clock()
+        self._planned_s = self._left_s = sum(planned_s)
+        self._planned_at = clock()
         # If calibration finds slow windows, the run still gets time for the blocks of a verdict.
-        lacking = BLOCKS_MIN if is_opening else BLOCKS_MIN - profile.opening_blocks
-        needed = self._clock() + sum(planned_s[:lacking])
-        self._end = max(self.started + profile.seconds_expected, needed) + profile.spare_s
-        search_s = max(SEARCH_BLOCK_S * searches * len(blocks), SEARCH_FACTOR * self._left_s)
-        self._search_end = self.started + CALIBRATION_S + search_s
+        needed = clock() + sum(planned_s[:BLOCKS_MIN])
+        self._end = max(started + profile.seconds_expected, needed) + profile.spare_s
+        usual_s = SEARCH_BLOCK_S * len(profile.workloads) * len(blocks)
+        self._search_end = started + CALIBRATION_S + max(usual_s, SEARCH_FACTOR * self._left_s)
 
     def _expected_s(self, place: Place) -> float:
         return self._cell_s[place.cell] + (0 if place.order else self._start_s)
@@ -94,9 +80,8 @@ class Pacing:
         """Estimate the time until the last block ends, for the progress line."""
         if self._profile.is_ladder:
             return max(0.0, self._left_s, self._search_end - self._clock())
-        assumed = USUAL_PACE if self._profile.opening_blocks else 1.0
-        spent_s = self._clock() - self._planned_at + assumed * USUAL_PACE_WEIGHT_S
-        done_s = self._planned_s - self._left_s + USUAL_PACE_WEIGHT_S
+        spent_s = self._clock() - self._planned_at + PLAN_WEIGHT_S
+        done_s = self._planned_s - self._left_s + PLAN_WEIGHT_S
         return max(0.0, min(self._left_s * spent_s / done_s, self.allowed_s()))
 
     def end_of_search(self, turns: int) -> float:
@@ -111,7 +96,8 @@ class Pacing:
 
     def restarted(self, seconds: float) -> None:
         """Note a restart of all processes."""
-        self.restart_s, self._seen = seconds, set()
+        self._restart_s = seconds
+        self._seen.clear()
 
     def measured(self, place: Place, seconds: float) -> None:
         """Note how long a window took."""
@@ -125,11 +111,11 @@ class Pacing:
     def can_restart(self, blocks: Sequence[Block]) -> bool:
         """Whether the first of the remaining blocks can have new processes."""
         warm_s = sum(self._warm_s[one.cell] for one in chain(*blocks[1:]) if not one.round)
-        return self.restart_s + self._essential_s(blocks[0]) + warm_s < self.allowed_s() - MARGIN_S
+        return self._restart_s + self._essential_s(blocks[0]) + warm_s < self.allowed_s() - MARGIN_S
 
     def kept(self, places: Block, later: Sequence[Block]) -> Iterator[Place]:
         """Yield those of a block's windows that fit, in whole rounds."""
-        later_s = sum(self.restart_s + self._essential_s(block) for block in later)
+        later_s = sum(self._restart_s + self._essential_s(block) for block in later)
         spare_s = self.allowed_s() - MARGIN_S - later_s - self._essential_s(places)
         shares = self._shares([one.cell for one in chain(places, *later) if one.round], spare_s)
         planned = Counter(_load(one) for one in {_round(one): one for one in places}.values())

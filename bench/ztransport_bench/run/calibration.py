@@ -201,7 +201,10 @@ class Calibrator:
         """
         if (rate := self._profile.latency_rate_of(self._work.name)) is None:
             return sweep(self._profile, self._work, peak)
-        for name in reversed(self._names):  # the longest path first
+        names = self._names
+        if self._work.name != CUSTOM:  # If a proxy's longest path keeps up, so do its others.
+            names = [*{one.proxy: name for name, one in self._variants.items()}.values()]
+        for name in reversed(names):  # the longest path first
             if achieved := self._falls_behind(name, found, peak, rate):
                 rate = lower_rate(achieved)
         return [rate] if rate * self._profile.open_s >= SENDS_MIN else []

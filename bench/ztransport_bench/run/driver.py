@@ -59,7 +59,7 @@ class Asked:
     seed: int = 0
     in_flight_max: int = IN_FLIGHT_MAX
     keeps_connections: bool = False
-    """Whether the connections stay open for later measurements of the same variant and workload."""
+    """Whether the connections stay open for later measurements of the same variant."""
     calls_max: int | None = None
     """If set, a closed loop ends after this many calls."""
     round: int = 0
@@ -137,10 +137,11 @@ class Asked:
         if self.rate is not None:
             seed = self.seed + self.round * SEEDS_PER_ROUND
             load = {"mode": "open", "rate": self.rate, "arrivals": "poisson", "seed": seed}
-        # Workloads that differ only in concurrency share connections, which are slow to open.
+        # Workloads share connections, which are slow to open. For each publisher, a gateway also
+        # dials the broker. Its stream is bound to one topic.
         work = self.work
-        shape = work.pattern, work.payload_bytes, work.senders, work.subscribers
-        kept = f"{peer} {shape} {self.subject}"
+        topic = self.subject if work.pattern == "publish" else ""
+        kept = f"{peer} {work.traffic} {work.senders} {work.subscribers} {topic}"
         return {
             "protocol": self.variant.protocol,
             "redials": self.variant.protocol == GRPC,

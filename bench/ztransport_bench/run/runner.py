@@ -29,11 +29,8 @@ from ztransport_bench.run.session import Session
 __all__ = ["faults", "run", "window"]
 
 REPEATS_MAX = 3
-PROVISIONAL_S, OPENING_S = 22.0, 24.0
-"""The first provisional result follows the first block, or the opening blocks if there are any.
-After this many seconds it is shown as soon as the current pass over the variants ends. The opening
-gets longer, because its passes are short and each further block narrows the interval severalfold.
-"""
+PROVISIONAL_S = 22.0
+"""The first provisional result follows the first block, or the round that ends after this time."""
 FIRST_ROUNDS_S = 3.0
 ISOLATED_WARM_UP_S = 2.0
 """The load that a server gets before sustained load, if it was started for that alone."""
@@ -109,8 +106,8 @@ class _Run:
         provisional: Shown | None = None,
     ) -> None:
         self._session, self._record, self._profile, self._progress = session, record, profile, tell
-        self._provisional, self._has_shown = provisional, False
-        self._verified = set[variants.Variant]()
+        self._provisional = provisional
+        self._show_at = math.inf
         self._peaks: dict[tuple[str, str], float] = {}
         """The latest closed-loop throughput, by workload and variant."""
         self._had_backlog = False
@@ -122,15 +119,18 @@ class _Run:
 
     def measure(self) -> None:
         """Take the missing measurements until time runs out, but at least one full repetition."""
-        self._pacing = Pacing(self._profile, time.monotonic)
-        if self._profile.opening_blocks:
-            self._measure_blocks(self._prepared(self._profile.opening()), is_opening=True)
-        schedule = self._prepare()
+        started = time.monotonic()
+        self._schedule = self._prepare()
         if self._profile.custom:  # A pair assumes a backlog, to treat both sides alike.
             self._had_backlog = bool(self.pair) or self._session.has_backlog()
         if self._may_queue():
             self._session.restart(self._generation)
-        self._measure_blocks(schedule, is_opening=False)
+        blocks = self._missing_blocks()
+        expected_s = self._schedule.expected_s
+        self._pacing = Pacing(self._profile, blocks, expected_s, time.monotonic, started)
+        # Even after a slow calibration, the first result has more than one round.
+        self._show_at = max(started + PROVISIONAL_S, time.monotonic() + FIRST_ROUNDS_S)
+        self._measure_blocks(blocks)
         if self.pair:
             self.pair.await_background(self._session, self._progress)
 
@@ -162,17 +162,16 @@ class _Run:
         found = self._measured(place, spec)
         return {**found, "unbroken": True, "seconds_planned": planned_s}
 
-    def _measure_blocks(self, schedule: Schedule, *, is_opening: bool) -> None:
-        self._schedule, profile = schedule, self._profile
+    def _missing_blocks(self) -> list[list[Place]]:
         short = filter(statistics._is_in_round, self._record.windows)
         done = {(one["block"], one.get("round", 0), _cell(one)) for one in short}
         if self.pair:  # Background work shows only in servers that have run the whole last block.
-            done = {one for one in done if one[0] < profile.blocks - 1}
-        left = [one for one in schedule.places() if (one.block, one.round, one.cell) not in done]
-        blocks = [list(places) for _, places in groupby(left, lambda place: place.block)]
-        self._pacing.plan(
-            profile, blocks, schedule.expected_s, len(self._searches), is_opening=is_opening
-        )
+            done = {one for one in done if one[0] < self._profile.blocks - 1}
+        every = self._schedule.places()
+        left = (one for one in every if (one.block, one.round, one.cell) not in done)
+        return [list(places) for _, places in groupby(left, lambda place: place.block)]
+
+    def _measure_blocks(self, blocks: list[list[Place]]) -> None:
         for number, places in enumerate(blocks):
             if number and self._pacing.allowed_s() < 0:
                 break
@@ -180,16 +179,14 @@ class _Run:
                 self._restart(self._generation)
             self._measure_block(places, blocks[number + 1 :])
             self._search(places[0].block, len(blocks) - number)
-            can_wait = time.monotonic() + self._pacing.restart_s < self._pacing.started + OPENING_S
-            is_early = places[0].block + 1 < profile.opening_blocks and can_wait
-            if not is_early and (is_opening or places is not blocks[-1]):
+            if places is not blocks[-1]:
                 self._show()
 
     def _needs_restart(self, number: int, blocks: list[list[Place]]) -> bool:
         """Whether the first of these blocks gets new processes. It is the `number`th to run."""
         if number % self._profile.blocks_per_generation:
             return False
-        # With a single generation, the workloads that skip the opening would have no interval.
+        # An interval needs at least two generations.
         return number == 1 or self._pacing.can_restart(blocks)
 
     def _restart(self, generation: int) -> None:
@@ -213,13 +210,10 @@ class _Run:
         disturbed = []
         if may_queue := self._may_queue():
             places = _lightest_first(places)
-        due = self._pacing.started + (OPENING_S if self._profile.opening_blocks else PROVISIONAL_S)
-        if not self._record.windows:  # even after a slow calibration, show more than one round
-            due = max(due, time.monotonic() + FIRST_ROUNDS_S)
         for before, place in pairwise(chain(places[:1], self._pacing.kept(places, later))):
             if place.block and self._pacing.allowed_s() < 0:
                 return
-            if time.monotonic() > due and not self._has_shown and not place.is_in_round_of(before):
+            if time.monotonic() > self._show_at and not place.is_in_round_of(before):
                 self._show()
             begun = time.monotonic()
             if not self._measure_place(place) and self._schedule.is_only_window(place.cell):
@@ -236,36 +230,35 @@ class _Run:
             ]
 
     def _prepare(self) -> Schedule:
-        return self._prepared(self._profile)
-
-    def _prepared(self, part: Profile) -> Schedule:
-        """Verify the variants and calibrate the workloads of a part of the run."""
+        """Verify the variants and calibrate the workloads."""
         session, record = self._session, self._record
-        new = [one for one in part.all_variants if one not in self._verified]
-        self._progress(f"starting {len({one.name for one in new})} variants")
-        session.begin(self._generation, new)
+        self._progress(f"starting {len(self._profile.variants)} variants")
+        session.begin(self._generation)
         if self.pair:
             self.pair.note_storage(session.hosts.broker.stacks.values())
-        self._verified.update(new)
-        self._profile, part = (one.skipping(session.skipped) for one in (self._profile, part))
+        profile = self._profile = self._profile.skipping(session.skipped)
         tls = {"certificate": tls_settings.certificate(session.pems["chain"]), "hops": session.hops}
         record.update(
-            **({} if part.targets else {"tls": tls}),
+            **({} if profile.targets else {"tls": tls}),
             **({"cluster_hops": session.cluster_hops} if session.cluster_hops else {}),
             skipped={**record.manifest["skipped"], **session.skipped},
             round_trip_us=session.round_trip_us,
         )
         for name, reason in record.manifest["skipped"].items():
             self._progress(f"skipping {name}: {reason}")
-        for name in part.workloads:
+        for name in profile.workloads:
             if name not in self._scenario["calibration"]:
                 self._calibrate(name)
+        if not profile.custom:  # Idle publishers would cost only the probed variants CPU time.
+            session.start_generators()
         found = {name: Calibration(**one) for name, one in self._scenario["calibration"].items()}
         plans = self._scenario.get("staircases", {})
-        self._searches = [Search(part, name, record.manifest, **own) for name, own in plans.items()]
+        self._searches = [
+            Search(profile, name, record.manifest, **own) for name, own in plans.items()
+        ]
         if self.pair:
             self.pair.update()
-        return Schedule(part, found, self._scenario["sweeps"], self._seed)
+        return Schedule(profile, found, self._scenario["sweeps"], self._seed)
 
     @property
     def _scenario(self) -> Record:
@@ -273,7 +266,7 @@ class _Run:
         return scenario
 
     def _show(self) -> None:
-        self._has_shown = True
+        self._show_at = math.inf
         if self._provisional is not None and not self.pair:
             self._provisional(self._record)
 

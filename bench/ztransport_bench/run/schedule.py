@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -66,8 +65,7 @@ class Schedule:
         names = {*self._variants[name], *[variants.REFERENCE.name] * profile._has_reference}
 
         def series(rate: float | None, first_round: int = 0) -> Series:
-            rounds = math.ceil(profile.share_of(block) * self._windows(name, rate)[1])
-            return Series(name, rate, rounds, names, [block], first_round)
+            return Series(name, rate, self._windows(name, rate)[1], names, [block], first_round)
 
         rates = self._sweeps.get(name, ()) if block in profile.open_blocks_of(name) else ()
         early = [rate for rate in rates if rate in (profile.rates or rates) and rate < least][:1]
@@ -112,7 +110,8 @@ class Schedule:
             cell.rate,
             seconds,
             warm_up_s,
-            blocks.schedule_seed(place, self._seed),
+            # The seed names the topic, so a block's loads keep their publishers' connections.
+            blocks.schedule_seed(replace(place, cell=replace(cell, rate=None)), self._seed),
             calibration.in_flight_max(work, cell.rate or 0, peak, found.latency_s),
             keeps_connections=True,
             round=place.round,
@@ -133,15 +132,11 @@ class Schedule:
         return replace(servers, is_cluster=work.is_cluster), echo
 
     def step(self, place: Place, peak: float, seconds: float) -> Asked:
-        """Specify a window of the search for capacity, shortened if it would send too much.
-
-        Its seed does not follow its rate, so that it keeps the topic and connections of its block.
-        """
+        """Specify a window of the search for capacity, shortened if it would send too much."""
         assert place.cell.rate is not None  # the search has only open loops
         seconds = min(seconds, calibration.SENDS_MAX / place.cell.rate)
-        seed = blocks.schedule_seed(replace(place, cell=replace(place.cell, rate=None)), self._seed)
         warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
-        return replace(self.asked(place, peak), seconds=seconds, warm_up_s=warm_up_s, seed=seed)
+        return replace(self.asked(place, peak), seconds=seconds, warm_up_s=warm_up_s)
 
     def unbroken(self, place: Place, peak: float) -> Asked:
         """Specify the final sustained load, as `asked` does a short one.

@@ -122,15 +122,14 @@ class Session:
         """The processes of a variant in a local run, until they are restarted."""
         return self.hosts.broker.stacks[variant.key]
 
-    def begin(self, generation: int, only: Collection[Variant] | None = None) -> None:
-        """Start and verify every variant, or `only` some, in place of all earlier processes.
+    def begin(self, generation: int) -> None:
+        """Start and verify every variant, in place of all earlier processes.
 
         One whose proxy or edge fails moves to `skipped`. Raises BenchError when another fails, or
         when none is left.
         """
         self._reset(generation)
-        own = [one for one in self.variants if one.target is None and (only is None or one in only)]
-        own = self._with_earlier(own)
+        own = self._with_earlier([one for one in self.variants if one.target is None])
         failures = self._start_together(own, lambda one: self._start(one, tapped=one.is_cluster))
         for variant in own:
             try:
