@@ -17,6 +17,10 @@ from ztransport_bench.report.sweep import main_sweep
 NOTEBOOK = Path(__file__).parents[2] / "notebooks" / "tls_or_proxy.ipynb"
 
 
+def tables_of(advice):
+    return advice.split("\n\n", 1)[1]
+
+
 def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_latency_budget(
     tmp_path,
 ):
@@ -36,7 +40,7 @@ def test_the_notebook_summarises_the_latest_run_and_recommends_a_variant_for_a_l
     assert "B: ../results/old" in text
     assert "at 15,000 messages/s" in text
     assert "was within 300 µs in windows of" in " ".join(text.split())
-    assert sum("image/png" in one.get("data", {}) for one in outputs) == 2
+    assert sum("image/png" in one.get("data", {}) for one in outputs) == 1
     assert any("<table" in one.get("data", {}).get("text/html", "") for one in outputs)
 
 
@@ -49,7 +53,11 @@ def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_pa
     (advice,) = (cell for cell in notebook.cells if ".advice(" in cell.source)
     summary = load(latest(tmp_path / "bench/records")).summary()
     expected = advice_for(summary, main_sweep(summary).stated.rate, 10)
-    assert "".join(one["text"] for one in advice.outputs) == f"{expected}\n"
+    assert "".join(one["text"] for one in advice.outputs) == f"{tables_of(expected)}\n"
+    shown = str([cell.get("outputs") for cell in notebook.cells])
+    assert shown.count("Use TLS in the process") == 1
+    assert "<th>plaintext (control)</th>" in shown
+    assert "plain-twin-1" not in shown
 
 
 def test_the_notebook_uses_the_runs_rate_and_budget_and_draws_its_sustained_load(tmp_path):
@@ -64,8 +72,8 @@ def test_the_notebook_uses_the_runs_rate_and_budget_and_draws_its_sustained_load
     NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
     outputs = [one for cell in notebook.cells for one in cell.get("outputs", [])]
     text = "".join(one.get("text", "") for one in outputs)
-    assert advice_for(load(path).summary(), 20_000, 100) in text
-    assert sum("image/png" in one.get("data", {}) for one in outputs) == 3
+    assert tables_of(advice_for(load(path).summary(), 20_000, 100)) in text
+    assert sum("image/png" in one.get("data", {}) for one in outputs) == 2
 
 
 @pytest.mark.parametrize("kind", ["grpc", "target"])
@@ -84,4 +92,4 @@ def test_the_notebook_draws_its_charts_for_grpc_and_external_server_runs(kind, t
     NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
     outputs = [one for cell in notebook.cells for one in cell.get("outputs", [])]
     assert str(answer(runs)) in "".join(one.get("text", "") for one in outputs)
-    assert sum("image/png" in one.get("data", {}) for one in outputs) == 2
+    assert sum("image/png" in one.get("data", {}) for one in outputs) == 1
