@@ -27,7 +27,7 @@ from typing import IO, Any
 
 import psutil
 
-from ztransport_bench.host import environment
+from ztransport_bench.host import _logs, environment
 from ztransport_bench.host.errors import BenchError, HandlerError, InvalidMeasurement
 from ztransport_bench.host.progress import Progress
 
@@ -115,9 +115,8 @@ class Program:
 
     def last_words(self) -> str:
         """Return the last lines that the process printed on standard error, joined into one."""
-        lines = [line.strip() for line in self._errors.read_text(errors="replace").splitlines()]
-        last_lines = [line for line in lines if line][-LAST_LINES_MAX:]
-        return " / ".join(last_lines) or "no error was printed"
+        lines = _logs.last_lines(_logs.tail(self._errors))[-LAST_LINES_MAX:]
+        return " / ".join(map(str.strip, lines)) or "no error was printed"
 
     def wait(self, seconds_max: float) -> int | None:
         """Wait for the process and return its exit code; None if it still runs at the timeout."""

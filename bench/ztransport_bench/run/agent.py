@@ -15,7 +15,9 @@ from typing import Any
 
 from ztransport_bench import proxies
 from ztransport_bench.host import cpu, environment, machine, tls_settings
+from ztransport_bench.host._logs import ServerLog
 from ztransport_bench.host._memory import Sampler
+from ztransport_bench.host._user_server import UserServer
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import placement, spare_core
 from ztransport_bench.host.processes import LOOPBACK, needing_room, scratch_folder
@@ -27,7 +29,7 @@ from ztransport_bench.proxies import KINDS, Ports, Tool, relay
 from ztransport_bench.run import edge, preflight, server
 from ztransport_bench.run.bodies import SAMPLES, SURVEYED, Supply
 from ztransport_bench.run.driver import SUBJECT, Asked, Generator, Result
-from ztransport_bench.run.stack import NETWORK, Endpoint, Site, Stack
+from ztransport_bench.run.stack import BACKEND, NETWORK, Endpoint, Site, Stack
 from ztransport_bench.run.tap import capture
 
 __all__ = ["Agent"]
@@ -62,6 +64,8 @@ class Agent:
         self._job: Path | None = None
         self._earlier_job: Path | None = None
         self._sampler: Sampler | None = None
+        self._logs = {False: ServerLog(), True: ServerLog()}
+        """The standard error of the user's servers, by whether they run the code of `--before`."""
         self._supply: Supply | None = None
         self._credentials: edge.Credentials | None = None
         self._pems: dict[str, dict[str, str]] = {}
@@ -94,7 +98,14 @@ class Agent:
         self._cluster_placement = placement(generators, own, is_cluster=True)
 
     check_bodies = staticmethod(preflight.checked_bodies)
-    check_handler = staticmethod(preflight.checked_handler)
+
+    def check_handler(self, work: Workload, samples: list[bytes]) -> Workload:
+        """Try the user's handler, as `preflight.checked_handler` does."""
+        return preflight._checked_handler(work, samples, self._logs)
+
+    def _standard_error(self) -> tuple[str, str]:
+        """Return the end of what the user's stopped servers wrote: the new and the earlier code."""
+        return self._logs[False].text, self._logs[True].text
 
     def open(self, pems: dict[str, bytes], cipher_suite: str, work: Workload | None) -> None:
         """Write the run's certificates, and the handler of the user's workload."""
@@ -169,7 +180,9 @@ class Agent:
         return replace(self._site, job=self._earlier_job, work=self._work._earlier())
 
     def _stack(self, variant: Variant) -> Stack:
-        return self.stacks.setdefault(variant.key, Stack(variant))
+        return self.stacks.setdefault(
+            variant.key, Stack(variant, _log=self._logs[variant._is_before])
+        )
 
     def boot_aside(self, variant: Variant) -> None:
         """Make a variant's servers start up on the load generator's idle core.
@@ -327,12 +340,16 @@ class Agent:
         if not pids:
             return None
         cores = self._site.cores(variant)
-        return replace(cpu.read(pids, {cores[role] for role in pids}), cores=cores)
+        reading = cpu.read(pids, {cores[role] for role in pids})
+        broker = self._stack(variant).programs.get(BACKEND if entry == "gateway" else "broker")
+        if isinstance(broker, UserServer):
+            reading.cpu_ns["broker"] = broker.tree.cpu_ns()
+        return replace(reading, cores=cores)
 
     def watch_memory(self, variant: Variant, entry: str) -> None:
         """Start sampling the memory of a variant's broker."""
         self.watched_memory()
-        self._sampler = Sampler(self._stack(variant).pids_of(entry).get("broker", []))
+        self._sampler = Sampler(self._stack(variant).pids_of(entry).get("broker", [])[:1])
 
     def watched_memory(self) -> list[int]:
         """Stop sampling, and return the bytes at the end of each second."""

@@ -5,11 +5,14 @@ from __future__ import annotations
 import os
 import pickle
 import sys
+from collections import defaultdict
+from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from ztransport_bench.host._logs import ServerLog
 from ztransport_bench.host.errors import BenchError, HandlerError, _WrongProtocol
 from ztransport_bench.host.processes import Role, needing_room, scratch_folder
 from ztransport_bench.plan.handler import Handler
@@ -23,6 +26,8 @@ from ztransport_bench.run.driver import CLUSTER
 from ztransport_bench.run.stack import VARIANT_VARIABLE, grpc_command
 
 __all__ = ["checked_bodies", "checked_handler", "raise_failure", "shipped", "write_job"]
+
+_Logs = Mapping[bool, ServerLog]
 
 
 def shipped(handler: Handler, folder: Path) -> Handler:
@@ -84,13 +89,18 @@ def checked_handler(work: Workload, samples: list[bytes]) -> Workload:
 
     Raises BenchError if the handler fails.
     """
+    return _checked_handler(work, samples, defaultdict(ServerLog))
+
+
+def _checked_handler(work: Workload, samples: list[bytes], logs: _Logs) -> Workload:
     assert work.handler is not None  # checked by the caller
-    new = _tried(work, samples, work.handler)
-    before = work._before and _before.checked(work._before, new, partial(_tried, work, samples))
+    trial = partial(_tried, work, samples, logs)
+    new = trial(work.handler)
+    before = work._before and _before.checked(work._before, new, trial)
     return replace(work, handler=new, _before=before)
 
 
-def _tried(work: Workload, samples: list[bytes], handler: Handler) -> Handler:
+def _tried(work: Workload, samples: list[bytes], logs: _Logs, handler: Handler) -> Handler:
     with scratch_folder("check") as folder, needing_room(folder):
         job = write_job(replace(work, handler=handler), folder, samples)
         command = [sys.executable, "-m", server.__name__, str(job), "--check", "--cluster", CLUSTER]
@@ -102,6 +112,8 @@ def _tried(work: Workload, samples: list[bytes], handler: Handler) -> Handler:
         try:
             with closing(Role(handler.title, command, log, variables=variables)) as program:
                 found = program.answer(_start_up.wait_s(handler))
+            if "error" in found and not found.get("is_wrong_protocol"):
+                logs[bool(handler._before)].collect(log)
         finally:
             raise_failure(handler, job)
     if found.get("is_wrong_protocol"):

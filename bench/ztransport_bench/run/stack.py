@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ztransport_bench.host import environment, tls_settings
+from ztransport_bench.host._logs import ServerLog
+from ztransport_bench.host._user_server import UserServer
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import (
     BROKER_SIDECAR,
@@ -98,6 +100,7 @@ class Stack:
     """The servers that are starting up, by role."""
     _servicer: Role | None = None
     _cleanup: ExitStack = field(default_factory=ExitStack)
+    _log: ServerLog = field(default_factory=ServerLog)
 
     @property
     def ended(self) -> str | None:
@@ -164,8 +167,12 @@ class Stack:
         if site.work and site.work.handler:
             command = _before.command(command, site.work.handler._checkout, site.folder)
         first_core = site.cores(self.variant)["generator"] if self.boots_aside else core
-        program = Role(title, command, errors, core=first_core, variables=variables)
-        self._cleanup.callback(program.close)
+        kind = UserServer if site.job and role in ("broker", BACKEND) else Role
+        program = kind(title, command, errors, core=first_core, variables=variables)
+        if isinstance(program, UserServer):
+            self._cleanup.callback(program.close_into, self._log)
+        else:
+            self._cleanup.callback(program.close)
         if site.job is None:
             self._stateless.append(program)
         self._launched[role] = program

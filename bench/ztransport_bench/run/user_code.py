@@ -27,6 +27,8 @@ def answering() -> Callable[[object], None]:
     """Return a function that sends JSON to the parent process; discard other standard output."""
     replies = os.fdopen(os.dup(sys.stdout.fileno()), "w")
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    # A forked worker must not keep the pipe open, because the parent process waits for its end.
+    os.register_at_fork(after_in_child=lambda: os.dup2(1, replies.fileno(), inheritable=False))
 
     def reply(value: object) -> None:
         replies.write(f"{json.dumps(value)}\n")

@@ -1,0 +1,104 @@
+"""Finds the processes that a server has started, and adds up their CPU time."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from ztransport_bench.host import environment
+
+TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
+ROUNDING_NS = 2 * TICK_NS
+"""Linux rounds down the user time and the system time of reaped children, each to a clock tick."""
+PF_FORKNOEXEC = 0x40  # linux/sched.h
+
+
+class Stat(NamedTuple):
+    """Some fields of proc_pid_stat(5)."""
+
+    parent: int
+    session: int
+    is_fork: bool
+    """Whether the process has not called exec, and so shares memory with its parent."""
+    reaped_ns: int
+    """The CPU time of the ended descendants that it has waited for."""
+    age_ns: int
+
+
+def stats_of(pids: Iterable[int]) -> dict[int, Stat]:
+    """Read the status of those processes that still exist."""
+    stats = {}
+    for pid in pids:
+        try:
+            with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:  # noqa: PTH123
+                fields = file.read().rpartition(b")")[2].split()
+        except OSError:
+            continue
+        if fields[0] == b"X":  # It is being reaped, so its parent may have its CPU time already.
+            continue
+        stats[pid] = Stat(
+            parent=int(fields[1]),
+            session=int(fields[3]),
+            is_fork=bool(int(fields[6]) & PF_FORKNOEXEC),
+            reaped_ns=(int(fields[13]) + int(fields[14])) * TICK_NS,
+            age_ns=time.clock_gettime_ns(time.CLOCK_BOOTTIME) - int(fields[19]) * TICK_NS,
+        )
+    return stats
+
+
+class ProcessTree:
+    """A session leader and its descendants, including orphans. It is not thread-safe.
+
+    It lists /proc, and examines only the new entries. The kernel's lists of children would cost a
+    read for each thread, and some kernels lack them.
+    """
+
+    def __init__(self, root: int) -> None:
+        self._root = root
+        self._members = {root}
+        self._listed = set[tuple[str, int]]()
+        """The names and inodes in /proc. A reused pid has a new inode."""
+        self._reaped_ns = 0
+        self._own_ns: dict[int, int] = {}
+        self._unreaped_ns = 0
+
+    def pids(self) -> list[int]:
+        """List the processes, the root first."""
+        listed = {(one.name, one.inode()) for one in os.scandir("/proc") if one.name.isdecimal()}
+        new = stats_of(int(name) for name, _ in listed - self._listed)
+        members = self._members - {int(name) for name, _ in self._listed - listed} | {self._root}
+        while found := [pid for pid, stat in new.items() if members & {stat.parent, stat.session}]:
+            members.update(found)
+            new = {pid: stat for pid, stat in new.items() if pid not in members}
+        self._listed = listed
+        self._members = members
+        return [self._root, *members - {self._root}]
+
+    def cpu_ns(self) -> int:
+        """Return the CPU time so far, including that of processes that have ended."""
+        own_ns, reaped_ns = _clocks(self.pids())
+        ended_ns = sum(used for pid, used in self._own_ns.items() if pid not in own_ns)
+        # No parent inherits the time of an orphan, or of a child whose SIGCHLD is ignored. Its last
+        # reading must stay in the total, or its whole life would be subtracted from one window.
+        missing_ns = ended_ns - (reaped_ns - self._reaped_ns)
+        if missing_ns > ROUNDING_NS:
+            self._unreaped_ns += missing_ns
+        self._own_ns = own_ns
+        self._reaped_ns = reaped_ns
+        return sum(own_ns.values()) + reaped_ns + self._unreaped_ns
+
+
+def _clocks(pids: list[int]) -> tuple[dict[int, int], int]:
+    """Return each process's own CPU time, and the total of the children that they have reaped.
+
+    A child that is reaped between the two reads would be in neither, so they are then repeated
+    without it.
+    """
+    while True:
+        stats = stats_of(pids)
+        own_ns = {pid: used for pid in stats if (used := environment.cpu_ns(pid))}
+        if len(own_ns) == len(pids):
+            return own_ns, sum(stat.reaped_ns for stat in stats.values())
+        pids = list(own_ns)

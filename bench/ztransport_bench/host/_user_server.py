@@ -1,0 +1,31 @@
+"""A server process that runs the user's code, which may start processes and log secrets."""
+
+from __future__ import annotations
+
+import signal
+from functools import cached_property
+
+from ztransport_bench.host._logs import ServerLog
+from ztransport_bench.host._process_tree import ProcessTree
+from ztransport_bench.host.processes import Role
+
+STOPPED = (0, -signal.SIGTERM, -signal.SIGKILL)
+"""The exit statuses of a server that the run has stopped."""
+
+
+class UserServer(Role):
+    """A `Role` whose children count as part of it, and whose log stays out of errors."""
+
+    @cached_property
+    def tree(self) -> ProcessTree:
+        """The server and its descendants."""
+        return ProcessTree(self.pid)
+
+    def last_words(self) -> str:
+        """Quote nothing, because the record keeps the error of a variant that is skipped."""
+        return "see its standard error, which is printed at the end of the run"
+
+    def close_into(self, log: ServerLog) -> None:
+        """Stop the server, and hand over what it wrote to standard error."""
+        self.close()
+        log.collect(self._errors, has_crashed=self._process.returncode not in STOPPED)
