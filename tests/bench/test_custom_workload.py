@@ -274,9 +274,9 @@ def test_every_process_that_runs_the_handler_has_the_name_of_its_variant(tmp_pat
 
 
 @pytest.mark.slow
-def test_a_handler_that_fails_under_both_event_loops_shows_both_errors():
-    both = r"(?s)under trio: RuntimeError.*under asyncio: KeyError: 'grand_total'"
-    with pytest.raises(HandlerError, match=both):
+def test_a_handler_that_fails_under_both_event_loops_shows_only_its_own_error():
+    own = r"(?s)failed: KeyError: 'grand_total'(?!.*RuntimeError)"
+    with pytest.raises(HandlerError, match=own):
         ztransport_bench.measure(pattern="cluster", handler="mine:lacks_a_field", **SHORT)
 
 

@@ -12,12 +12,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.run import _mistakes
 from ztransport_bench.run._start_up import Watchdog
 
 END_S = 1.0
 """How long a servicer's exit code may run. Tasks that have not ended by then are cancelled."""
-REGISTRATIONS = ("handle", "add_generic_rpc_handlers", "add_registered_method_handlers")
-"""The beginnings of the methods that register a handler on a node or on a gRPC server."""
 
 Function = Callable[..., Any]
 
@@ -80,8 +80,12 @@ def _cause(error: Exception, server: object) -> Exception:
     """Take an error out of the groups of the nurseries that it has passed."""
     while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
-    is_of_server = isinstance(error, AttributeError) and error.obj is server
-    if is_of_server and getattr(error, "name", "").startswith(REGISTRATIONS):
+    node = server._node if isinstance(server, Routes) else server
+    if not (isinstance(error, AttributeError) and error.obj is node):
+        return error
+    if error.name in ("payload", "metadata", "subject"):
+        return BenchError(_mistakes.IS_HANDLER)
+    if _mistakes.is_registration(error) and node is server:
         return WrongServer(f"{error}: give --pattern grpc for gRPC, or another pattern for a node")
     return error
 

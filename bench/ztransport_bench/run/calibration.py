@@ -123,6 +123,7 @@ class Calibrator:
         self._variants = {one.name: one for one in profile.variants_of(work.name)}
         self._names = list(self._variants)
         self._failure = "it does not answer"
+        self._remedy = "choose less load"
         self._overhead_s, self._tail_s = math.inf, 0.0
         self._overruns_s: dict[int, list[float]] = {}
         """How much longer than planned each closed-loop window took, by concurrency."""
@@ -290,6 +291,9 @@ class Calibrator:
             self._failure = str(next(iter(outcome.mishaps), errors))
             return None
         result = outcome.measured.said
+        if "UNKNOWN" in result["errors"] and not result["completed"]:
+            self._failure = "its calls end with UNKNOWN"
+            self._remedy = "see the exception in the server's log"
         taken_s = (time.monotonic() - begun) / len(outcomes) - KEPT_WARM_UP_SHARE * seconds
         self._overhead_s = min(self._overhead_s, max(0.0, taken_s - result["seconds"]))
         self._overruns_s.setdefault(work.in_flight, []).append(taken_s - seconds)
@@ -297,7 +301,7 @@ class Calibrator:
 
     def _cannot_carry(self) -> BenchError:
         name, what = self._names[0], self._work.title
-        return BenchError(f"{name} cannot carry {what}: {self._failure}; choose less load")
+        return BenchError(f"{name} cannot carry {what}: {self._failure}; {self._remedy}")
 
 
 def _throughput(outcome: Outcome) -> float:

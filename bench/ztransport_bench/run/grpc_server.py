@@ -22,7 +22,7 @@ import grpc
 import ztransport as zt
 import ztransport.grpc
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.run import _servicer, _start_up, user_code
+from ztransport_bench.run import _mistakes, _servicer, _start_up, user_code
 
 if TYPE_CHECKING:
     from ztransport_bench.run.server import Job
@@ -98,7 +98,9 @@ async def _checked(job: Job, address: str) -> dict[str, object]:
                 if error.code().name in statuses.FAILURES:
                     failures.append((error.code().name, error.details() or ""))
             cpu_s = min(cpu_s, time.process_time() - used)
-    if len(failures) == CHECK_CALLS:
+    # A unique key lets only the first call through.
+    duplicates = sum(bool(_mistakes.DUPLICATE.search(text)) for _, text in failures)
+    if len(failures) == CHECK_CALLS or duplicates == CHECK_CALLS - 1:
         return {"error": f"{job.handler.title}: {refusals.of_call(str(job.method), *failures[0])}"}
     return {**user_code._facts(with_modules=job._is_paired), "busy_s": cpu_s}
 

@@ -30,7 +30,7 @@ from ztransport import serving
 from ztransport.broker import Broker, open_broker
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.handler import TIMESTAMP_BYTES, Handler
-from ztransport_bench.run import _servicer, _start_up, user_code
+from ztransport_bench.run import _mistakes, _servicer, _start_up, user_code
 from ztransport_bench.run.order_broker import LIMITS
 
 __all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
@@ -89,6 +89,12 @@ class Failures(logging.Handler):
     def __init__(self, file: Path) -> None:
         super().__init__(logging.ERROR)
         self.file = file
+        self._reset()
+
+    def _reset(self) -> None:
+        self._error: BaseException | None = None
+        self._duplicate_remedy = ""
+        """The advice for a violated unique key. It is empty until messages can be the cause."""
 
     def emit(self, record: logging.LogRecord) -> None:
         """Save an exception that the node logs, such as for a reply that is not bytes."""
@@ -98,7 +104,13 @@ class Failures(logging.Handler):
     def keep(self, error: BaseException) -> None:
         """Save an exception, unless it is a deliberate rejection or another was saved before."""
         if not isinstance(error, REJECTIONS) and not self.file.exists():
-            self.save(user_code.described(error))
+            self._save_error(error, user_code.described(error))
+
+    def _save_error(self, error: BaseException, text: str, *, is_repeat: bool = False) -> None:
+        self._error = error
+        if self._duplicate_remedy and (is_repeat or _mistakes.is_duplicate(error)):
+            text = f"{user_code.described(error).rstrip()}\n{self._duplicate_remedy}"
+        self.save(text)
 
     def save(self, text: str) -> None:
         """Save the description of a failure, in place of an earlier one."""
@@ -158,13 +170,13 @@ class _Process:
     def __init__(self, job: Job, failures: Failures, reply: Function) -> None:
         self._job, self._failures, self._reply = job, failures, reply
         self._subject = job.method or SUBJECT
-        self._watchdog = _start_up.Watchdog(job.start_s_max, self._report_hang)
+        self._watchdog = _start_up.Watchdog(job.start_s_max, self._report)
         begun = time.monotonic()
         with self._watchdog:
             self._function = job.handler.load()
         self._import_s = time.monotonic() - begun
 
-    def _report_hang(self, text: str) -> None:
+    def _report(self, text: str) -> None:
         self._failures.save(text)
         self._reply({"error": text})
 
@@ -198,6 +210,8 @@ class _Process:
                 node.handle_stream("publish", partial(_publish, made, handle, job))
             elif handle:
                 node.handle(self._subject, handle)
+            separate = f" {_mistakes.SEPARATE}" if job._is_paired else ""
+            self._failures._duplicate_remedy = _mistakes.VARY + separate
             self._reply({"address": node.address})
 
         async with opening(options.listen, **names, tls=tls, limits=zt.Limits(**LIMITS)) as made:
@@ -207,29 +221,61 @@ class _Process:
             except (Exception, SystemExit) as error:
                 # The node is still open, so the run finds the cause before its calls are refused.
                 if job.method:
-                    self._failures.save(user_code.of_servicer(error))
+                    self._failures._save_error(error, user_code.of_servicer(error))
                     self._reply({"error": str(error)})
                 raise
 
     def check(self) -> None:
         """Find an event loop that can run the code: its awaitables may work in only one."""
-        causes, has_raised, samples = {}, False, itertools.cycle(self._job.samples)
+        if not (self._job.method or _is_async(self._function)):
+            self._function = partial(_refusing_servicer, self._function)
+        logging.getLogger("ztransport").propagate = False  # The user's log would repeat the error.
+        try:
+            self._try_loops()
+        except _servicer.WrongServer as error:
+            self._reply({"error": str(error), "is_wrong_protocol": True})
+        except BenchError as error:
+            self._failures.take()
+            self._reply({"error": str(error)})
+
+    def _try_loops(self) -> None:
+        """Report the code's own error. Only a hang or a wrong loop's error leads to another try."""
+        samples = itertools.cycle(self._job.samples)
+        tracebacks = {}
+        silence = None
         for loop in self._loops():
-            try:
-                _run(loop, partial(self._try, loop, samples))
-            except _servicer.WrongServer as error:
-                self._reply({"error": str(error), "is_wrong_protocol": True})
+            error = self._failure_under(loop, samples)
+            if isinstance(error, _NoReply):
+                silence = BenchError(f"{self._job.handler.title} does not answer: {error}")
+                if not isinstance(error.__cause__, zt.DeadlineExceeded):
+                    break
+            elif _mistakes.needs_other_loop(error, loop):
+                tracebacks[loop] = self._failures.take()
+            else:
+                self._reply({"error": str(error)})
                 return
-            except _NoReply as error:
-                causes[loop] = str(error)
-            except (Exception, SystemExit) as error:
-                self._failures.save(user_code.of_servicer(error))
-            if traceback := self._failures.take():
-                causes[loop], has_raised = traceback, True
-        if has_raised:
-            self._failures.save(_by_loop(causes))
-        cause = next(iter(causes.values()))
-        self._reply({"error": f"{self._job.handler.title} does not answer: {cause}"})
+        if silence:
+            raise silence
+        self._report(_by_loop(tracebacks))
+
+    def _failure_under(self, loop: str, samples: Iterator[bytes]) -> BaseException:
+        """Try the code, and save and return its error. If it works, this never returns."""
+        failures = self._failures
+        failures._reset()
+        try:
+            _run(loop, partial(self._try, loop, samples))
+        except (_servicer.WrongServer, BenchError):
+            raise
+        except _NoReply as error:
+            if (cause := failures._error) is None:
+                return error
+            if isinstance(cause, _IsServicer) or _registers_on_message(cause):
+                raise BenchError(f"{self._job.handler.title}: {_mistakes.IS_SERVICER}") from None
+            failures._save_error(cause, user_code.described(cause), is_repeat=error.is_repeat)
+        except (Exception, SystemExit) as error:
+            failures._save_error(error, user_code.of_servicer(error))
+        assert failures._error is not None  # `_try` ends only with an exception
+        return failures._error
 
     def _loops(self) -> list[str]:
         """List the event loops to try, the likelier first."""
@@ -249,6 +295,8 @@ class _Process:
 
         async def ready(handle: Function | None) -> None:
             start_s = self._import_s + time.monotonic() - begun
+            if not self._job.handler._before:  # The earlier side's errors have their own remedy.
+                self._failures._duplicate_remedy = _mistakes.VARY
             timed = await _timed(self._job, node, handle, samples)
             self._failures.take()
             code = user_code._facts(with_modules=self._job._is_paired)
@@ -259,7 +307,25 @@ class _Process:
 
 
 class _NoReply(Exception):
-    """A trial call failed."""
+    """A trial call failed. With `is_repeat`, the same message had succeeded once before."""
+
+    def __init__(self, cause: object, *, is_repeat: bool = False) -> None:
+        super().__init__(cause)
+        self.is_repeat = is_repeat
+
+
+class _IsServicer(Exception):
+    """The handler returned a servicer's start-up instead of a reply."""
+
+
+def _refusing_servicer(function: Function, message: object) -> object:
+    if isinstance(function, type) or _mistakes.is_set_up(result := function(message)):
+        raise _IsServicer
+    return result
+
+
+def _registers_on_message(error: BaseException) -> bool:
+    return _mistakes.is_registration(error) and isinstance(getattr(error, "obj", None), zt.Message)
 
 
 async def _publish(broker: Broker, handle: Function, job: Job, stream: zt.Stream) -> None:
@@ -301,7 +367,7 @@ async def _timed(
     except zt.Error as error:
         is_unknown = job.method and isinstance(error, zt.NoHandler)
         remedy = f"it registers no handler for {job.method}; check --method"
-        raise _NoReply(remedy if is_unknown else error) from None
+        raise _NoReply(remedy if is_unknown else error) from error
     if handle is None:  # Whether a servicer's handler blocks or awaits is unknown.
         return {"busy_s": seconds}
     busy_s = cpu_s if _is_async(handle) and not job.publishes else seconds
@@ -312,19 +378,26 @@ async def _timed(
 async def _fastest_call(job: Job, server: zt.Node, samples: Iterator[bytes]) -> tuple[float, float]:
     """Return the least time and the least CPU time of a few calls."""
     seconds = cpu_s = math.inf
+    sent = list[bytes]()
     async with zt.open_node(None, cluster="check", node_id="client", tls=None) as client:
         peer, subject = await client.connect(server.address), job.method or SUBJECT
         for sample in itertools.islice(samples, CHECK_CALLS):
             begin, used = time.perf_counter(), time.thread_time()
-            with suppress(*REJECTIONS):
-                await peer.request(subject, sample, metadata=job.metadata, timeout=TIMEOUT_S)
+            try:
+                with suppress(*REJECTIONS):
+                    await peer.request(subject, sample, metadata=job.metadata, timeout=TIMEOUT_S)
+            except zt.Error as error:
+                if sent.count(sample) == 1:
+                    raise _NoReply(error, is_repeat=True) from error
+                raise
+            sent.append(sample)
             seconds = min(seconds, time.perf_counter() - begin)
             cpu_s = min(cpu_s, time.thread_time() - used)
     return seconds, cpu_s
 
 
 def _by_loop(causes: dict[str, str]) -> str:
-    """Join each event loop's failure, since the wrong loop's would hide the handler's own."""
+    """Join each event loop's failure, for code that runs under neither."""
     first, *others = causes.values()
     if all(other == first for other in others):
         return first

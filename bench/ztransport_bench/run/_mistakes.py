@@ -1,0 +1,62 @@
+"""Recognises common mistakes by the errors of the user's code, and words their remedies."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import traceback
+from collections.abc import Iterator
+
+REGISTRATIONS = ("handle", "add_generic_rpc_handlers", "add_registered_method_handlers")
+"""The beginnings of the methods that register a handler on a node or on a gRPC server."""
+NEEDS_OTHER_LOOP = {
+    "trio": r"\basyncio\b|event loop|inside a task|used with future|support.*trio|trio.*support",
+    "asyncio": (
+        r"\btrio\b|'RunContext'|async context|got bad yield|a running event loop|loop is.* running"
+    ),
+}
+"""For each event loop, what it or a library raises for code that was written for the other."""
+UNIQUE_KEY = re.compile(r"(?i)unique.?(constraint|violation|index)|duplicate.?(key|entry)")
+"""How databases report a violated unique key."""
+DUPLICATE = re.compile(rf"{UNIQUE_KEY.pattern}|duplicate|already.?exists")
+VARY = (
+    "If messages must differ, give --payload MODULE:FUNCTION, and make its ids with uuid.uuid4(): "
+    "files are sent repeatedly, and a function gets the same numbers in every run."
+)
+SEPARATE = "Both sides of --before get the same messages: name their storage with BENCH_VARIANT."
+IS_SERVICER = "it looks like a servicer: give it to --servicer, with --method"
+IS_HANDLER = "--servicer names a handler, which reads a message: give it to --handler instead"
+
+
+def needs_other_loop(error: BaseException, loop: str) -> bool:
+    """Whether an error, or one behind it, comes from running under the wrong event loop."""
+    pattern = NEEDS_OTHER_LOOP.get(loop)
+    return bool(pattern and re.search(pattern, "\n".join(_messages(error)), re.IGNORECASE))
+
+
+def is_duplicate(error: BaseException) -> bool:
+    """Whether an error, or one behind it, says that something has been stored before."""
+    return any(map(DUPLICATE.search, _messages(error)))
+
+
+def is_registration(error: BaseException | None) -> bool:
+    """Whether code tried to register a handler on something that lacks that method."""
+    return isinstance(error, AttributeError) and (error.name or "").startswith(REGISTRATIONS)
+
+
+def is_set_up(result: object) -> bool:
+    """Whether a call returned the generator of a servicer, bare or as a context manager."""
+    generator = getattr(result, "gen", result)
+    return inspect.isasyncgen(generator) or inspect.isgenerator(generator)
+
+
+def _messages(error: BaseException) -> Iterator[str]:
+    """Yield the text of an error, of its causes, and of the members of a group."""
+    errors = [error]
+    for one in errors:
+        members = one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+        behind = (one.__cause__, one.__context__, *members)
+        errors += [other for other in behind if other and other not in errors]
+        # A bare `assert` has no text but its source line.
+        lines = (frame.line for frame in reversed(traceback.extract_tb(one.__traceback__)))
+        yield f"{type(one).__name__}: {str(one) or next(lines, '')}"
