@@ -143,7 +143,7 @@ def run_command(
         ),
     ] = None,
     method: Annotated[
-        Text,
+        Texts,
         _option(
             "NAME",
             "Subject or unary package.Service/Method of a servicer or target (default: echo).",
@@ -296,6 +296,7 @@ def run_command(
 ) -> None:
     """Measure your workload or the presets. Repeat it to resume a stopped run."""
     given = {name: one for name, one in context.params.items() if name not in ("config", "verbose")}
+    given["method"] = _last_method(method) if method else None
     settings = (Settings() if config is None else read(config)).changed(
         {name: one for name, one in given.items() if one not in ((), [])}
     )
@@ -303,6 +304,18 @@ def run_command(
 
 
 # ruff: enable[ARG001]
+
+
+def _last_method(methods: Sequence[str]) -> str:
+    """Warn of a repeated `--method`. It is no error, because scripts may override one that way."""
+    last = methods[-1]
+    if others := ", ".join(name for name in dict.fromkeys(methods) if name != last):
+        typer.echo(
+            f"ztransport: warning: --method {others} is left out, because a run calls only the "
+            f"last one, {last}: measure each in a run of its own",
+            err=True,
+        )
+    return last
 
 
 def _command(arguments: Sequence[str]) -> str:
@@ -321,8 +334,10 @@ def _command(arguments: Sequence[str]) -> str:
 def _run(job: Job, *, verbose: bool) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        with Progress() as progress:
-            done = job.run(progress, lambda begun: progress.preview(lambda: _provisional(begun)))
+        progress = Progress()
+        done = job._run_in_terminal(
+            progress, lambda begun: progress.preview(lambda: _provisional(begun))
+        )
         # Reading the record back would validate each window again, which takes seconds.
         _report(record.Run(done.path, done.manifest, done.windows), job.csv, verbose=verbose)
     except (KeyboardInterrupt, HostLost) as error:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,14 +13,16 @@ from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.decision import decide, next_sustained_rate
 from ztransport_bench.analysis.record import Run, RunDirectory
 from ztransport_bench.analysis.sweep import sweep_of
+from ztransport_bench.host import _logs
 from ztransport_bench.host.errors import BenchError, _WrongProtocol
+from ztransport_bench.host.progress import Progress
 from ztransport_bench.plan import options
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.report import export
-from ztransport_bench.run import _before, _start_up, manifest, runner
-from ztransport_bench.run.hosts import Hosts
+from ztransport_bench.run import _before, _mistakes, _start_up, manifest, refusals, runner
+from ztransport_bench.run.hosts import HostLost, Hosts
 
 __all__ = ["Job"]
 
@@ -41,10 +44,15 @@ class Job:
         self._port = settings.count("port", 0, PORT_MAX) or 0
         self.asserted: Sequence[tuple[str, str]] = ()
         """The workloads and variants whose p99 a test may assert, recommended or not."""
+        self._log = ""
+        """The end of the server's standard error, for the caller to print even after a failure.
+        It may hold secrets, so it is in no record.
+        """
 
     def run(self, tell: runner.Told, provisional: runner.Shown = lambda _: None) -> RunDirectory:
         """Measure, or resume an unfinished run of the same settings. Raises BenchError."""
         with self._hosts() as hosts, ExitStack() as cleanup:
+            cleanup.callback(self._fetch_log, hosts)
             self.profile = self._checked(hosts, tell, cleanup)
             new = manifest.planned(self.profile, hosts, self._seed, self._command)
             self.directory = self.directory or manifest.directory_for(new, self._results)
@@ -59,6 +67,28 @@ class Job:
                 planned=new,
                 checks=self._checks,
             )
+
+    def _fetch_log(self, hosts: Hosts) -> None:
+        work = self.profile.custom
+        if work and work.handler:
+            secrets = dict(work.metadata).values()
+            with suppress(HostLost):
+                texts = hosts.broker._standard_error()
+                self._log = _logs.shown(*(refusals.without(secrets, text) for text in texts))
+        # A server that only logs its errors, as a gRPC server does, has had no advice yet.
+        if _mistakes.UNIQUE_KEY.search(self._log) and _mistakes.VARY not in str(sys.exception()):
+            self._log += f"\n{_mistakes.VARY}"
+
+    def _run_in_terminal(
+        self, progress: Progress, provisional: runner.Shown = lambda _: None
+    ) -> RunDirectory:
+        """Run with a progress line, and then print the server's log."""
+        try:
+            with progress:
+                return self.run(progress, provisional)
+        finally:
+            if self._log:
+                progress.show(self._log)
 
     def _checked(self, hosts: Hosts, tell: runner.Told, cleanup: ExitStack) -> Profile:
         """Try the user's code. That corrects a protocol that was guessed from a method's name."""

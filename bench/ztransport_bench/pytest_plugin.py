@@ -163,6 +163,8 @@ class Replay:
 
 MEASUREMENTS = pytest.StashKey[dict[str, Measurement | str]]()
 """The measurement, or its error message, for each distinct set of marker settings."""
+_LOGS = pytest.StashKey[dict[str, str]]()
+"""The end of the server's standard error, with the keys of `MEASUREMENTS`."""
 REPLAY = pytest.StashKey[Replay]()
 
 
@@ -210,6 +212,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """With `--benchmark`, refuse settings that cannot work and select the benchmark's tests."""
     config.addinivalue_line("markers", f"{MARKER}(**settings): {SKIPPED}")
     config.stash[MEASUREMENTS] = {}
+    config.stash[_LOGS] = {}
     config.stash[_pytest_terminal.TIMER] = timer = _pytest_terminal.Timer()
     config.pluginmanager.register(timer)
     if config.getoption(DESTINATION, None) is None:
@@ -297,14 +300,23 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     is_asked = config.getoption(DESTINATION, None) and not config.getoption("collectonly")
     if is_asked and not config.stash[MEASUREMENTS] and not terminalreporter.stats.get("error"):
         terminalreporter.write_line(UNUSED)
-    for found in _measured(config):
-        from ztransport_bench.report import _pair
+    for key, found in config.stash[MEASUREMENTS].items():
+        log = config.stash[_LOGS].get(key)
+        if isinstance(found, Measurement):
+            _print_answer(terminalreporter, found)
+        elif log:
+            terminalreporter.section("a benchmark that failed")
+        if log:
+            terminalreporter.write_line(log)
 
-        terminalreporter.section(
-            "what your change costs" if "pair" in found.run.manifest else "what encryption costs"
-        )
-        terminalreporter.write_line(str(_pair.answer_of(found.run, found.summary)))
-        terminalreporter.write_line(found.fault or f"Page: {found.page}")
+
+def _print_answer(reporter: pytest.TerminalReporter, found: Measurement) -> None:
+    from ztransport_bench.report import _pair
+
+    is_pair = "pair" in found.run.manifest
+    reporter.section("what your change costs" if is_pair else "what encryption costs")
+    reporter.write_line(str(_pair.answer_of(found.run, found.summary)))
+    reporter.write_line(found.fault or f"Page: {found.page}")
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -452,11 +464,13 @@ def _measurement(session: pytest.Session, own: dict[str, Any]) -> Measurement:
     config = session.config
     known, key = config.stash[MEASUREMENTS], repr(own)
     if key not in known:
+        job = _selected(session, own)
         try:
             with _pytest_terminal.without_timeouts(config):
-                known[key] = _measure(_selected(session, own), _pytest_terminal.progress(config))
+                known[key] = _measure(job, _pytest_terminal.progress(config))
         except BenchError as error:
             known[key] = str(error)
+        config.stash[_LOGS][key] = job._log
     if isinstance(found := known[key], str):
         pytest.fail(found, pytrace=False)
     return found

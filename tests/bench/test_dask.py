@@ -139,6 +139,24 @@ def test_a_nodes_servicer_gets_bodies_and_a_timeline_from_two_generators(cluster
     assert sustained["per_second"][0]["memory_bytes"] > 1e7
 
 
+def test_a_remote_grpc_servers_children_are_counted_and_its_log_is_printed(cluster, capsys):
+    def register(server):
+        import grpc
+
+        def place(request, _):
+            work = "import sys, time\nwhile time.process_time() < 0.03: pass\nsys.exit('no key')"
+            subprocess.run([sys.executable, "-IS", "-c", work], check=False)
+            return request
+
+        methods = {"Place": grpc.unary_unary_rpc_method_handler(place)}
+        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("shop", methods)])
+
+    call = {"servicer": register, "method": "shop/Place", "in_flight": 1, "variant": "tls"}
+    runs = cluster.measure(**call, **SHORT | {"rate": 20, "seconds": 0.6})
+    assert runs["cpu_us_broker"].max() > 20_000
+    assert capsys.readouterr().err.count("no key") == 1
+
+
 def test_a_servicer_runs_behind_the_edge_on_another_worker(cluster):
     def register(server):
         import grpc

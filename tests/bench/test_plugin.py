@@ -380,9 +380,10 @@ def test_a_measurement_leaves_the_users_own_faulthandler_timer_running(tmp_path)
 
 
 SHEDDING = """
-import math, pytest, ztransport as zt
+import logging, math, pytest, ztransport as zt
 
 def handle(message):
+    logging.error("the queue is full")
     raise zt.Overloaded("try later")
 
 @pytest.mark.ztransport_benchmark(
@@ -399,6 +400,7 @@ def test_a_handler_that_accepts_nothing_gets_a_warning_that_fails_no_test(tmp_pa
     done = run_pytest(tmp_path, "--benchmark", "-W", "error")
     assert "1 passed, 1 warning" in done.stdout, done.stdout
     assert "the server accepted no message" in done.stdout
+    assert done.stdout.count("the queue is full") == 1
 
 
 @pytest.mark.slow
