@@ -84,6 +84,8 @@ def ruled_out(sweep: Sweep, candidates: Mapping[str, Trials]) -> dict[str, Reaso
         is_fatal = sweep._steps and first.cause in (_reasons.FAILED, _reasons.REJECTS)
         if is_fatal or not _rate(sweep, trials):
             reasons[name] = first
+        elif trials.rejection:
+            reasons[name] = trials.rejection
         else:
             working[name] = trials
     for name, trials in working.items():
@@ -104,6 +106,8 @@ def next_check(trials: Trials) -> float | None:
     """Return the rate of a variant's next sustained load; None if it needs or can have none."""
     if trials.sustained_rate or trials.first_failure.cause == _reasons.FAILED:
         return None
+    if any(load.rejection and not load.tail.shed for load in trials.sustained):
+        return None  # Unlike shedding, a rejection does not depend on the rate.
     failed = min((load.rate for load in trials.sustained), default=math.inf)
     if trials.searched:
         low, high = (share * trials.searched.median for share in CHECK_SHARES)

@@ -135,7 +135,7 @@ def _by_short_windows(sweep: Sweep, name: str, trials: Trials, rate: float) -> P
 def _interpolated(below: Trial, above: Trial, rate: float) -> Point:
     ends = zip(_figures(below), _figures(above), strict=True)
     figures: list[Any] = [float(np.interp(rate, (below.rate, above.rate), pair)) for pair in ends]
-    return _with_fault(Point(above.costs.variant, None, *figures), above.fault)
+    return _with_fault(Point(above.costs.variant, None, *figures), above.fault or above.rejection)
 
 
 def _figures(trial: Trial) -> list[float]:
@@ -151,6 +151,8 @@ def _by_throughput(sweep: Sweep, name: str, rate: float, below: Trial | None) ->
     point, costs, peak = Point(name, None), sweep.in_closed_loop(name), sweep.throughput(name)
     if not (costs and peak):
         return _with_doubt(point, _reasons.NOT_OFFERED)
+    if rejection := _trials.only_rejections(costs.rejected, costs.offered):
+        return _with_fault(point, rejection)
     if rate >= validity.SATURATED_SHARE * peak:
         was_exhausted = below and below.costs.is_overloaded and below.costs.server_is_saturated
         if was_exhausted or is_exhausted(sweep, costs):

@@ -50,6 +50,8 @@ class Tail:
     """The `lost` requests that the load generator could not send."""
     _planned_s: float = 0.0
     """The length of a sustained load if all its messages had fitted in memory."""
+    _rejected: int = 0
+    """The completed requests whose reply was a rejection, including the `shed` ones."""
 
     @property
     def _is_cut(self) -> bool:
@@ -101,5 +103,6 @@ def of(windows: Sequence[Record], manifest: Record) -> Tail | None:
         server_cpu_us=cpu_us / count if cpu_us else None,
         _p999_us=histograms.percentile_us(whole, 0.999),
         _unsent=sum(window.get("errors", {}).get("Unsent", 0) for window in windows),
+        _rejected=sum(window.get("rejected", 0) for window in windows),
         _planned_s=sum(window.get("seconds_planned", 0) for window in windows),
     )

@@ -28,6 +28,11 @@ class Trial:
     doubt: Reason | None = None
 
     @property
+    def rejection(self) -> Reason | None:
+        """The rejections, if there was hardly any other reply."""
+        return only_rejections(self.tail._rejected, self.tail.count)
+
+    @property
     def fault(self) -> Reason | None:
         """The failure, unless it is only the p99."""
         return self.failure if self.failure and self.failure.cause != _reasons.P99 else None
@@ -55,6 +60,12 @@ class Trials:
     limited_by: str | None
 
     @property
+    def rejection(self) -> Reason | None:
+        """The rejections, if they were all of the lowest sustained load, or else of every rate."""
+        reasons = [trial.rejection for trial in self.sustained[:1] or self.short]
+        return reasons[0] if reasons and all(reasons) else None
+
+    @property
     def first_failure(self) -> Reason:
         """The reason to give if the variant has no capacity."""
         return (self.short[0].failure if self.short else None) or Reason(_reasons.NO_RATE)
@@ -74,6 +85,8 @@ def of(summary: Summary, sweep: Sweep, variant: str) -> Trials:
             short.append(Trial(scene.rate, costs, costs.overall, failure, doubt))
         if tail := costs.unbroken:
             failure = broken or rejects or _loss(tail) or _lateness(sweep, tail)
+            if not failure or failure.cause == _reasons.P99:
+                failure = only_rejections(tail._rejected, tail.count) or failure
             proves_nothing = sweep.budget_s and tail._is_too_short and not failure
             doubt = Reason(_reasons.CUT_SHORT) if proves_nothing else None
             sustained.append(Trial(scene.rate, costs, tail, failure, doubt))
@@ -105,7 +118,7 @@ def _refutation(sweep: Sweep, short: Sequence[Trial], lowest: Trial) -> Reason |
         is_hidden = bool(lowest.fault) or _exceeds(lowest.tail.p99_us, sweep._searched_s)
     else:
         is_hidden = any(trial.rate == lowest.rate and not trial.failure for trial in short)
-    return lowest.failure if is_hidden else None
+    return lowest.failure if is_hidden or lowest.rejection else None
 
 
 def has_failed(summary: Summary, variant: str, rate: float) -> bool:
@@ -131,6 +144,12 @@ def rejects_more(scene: Scene | None, variant: str) -> Reason | None:
         if is_working and costs._rejected_share > rival._rejected_share + margin:
             return Reason(_reasons.REJECTS, (costs._rejected_share,))
     return None
+
+
+def only_rejections(rejected: int, replies: int) -> Reason | None:
+    """Return the rejections if they are so many that even the p99 can be that of a rejection."""
+    share = rejected / max(1, replies)
+    return Reason(_reasons.REJECTS, (share,)) if share >= 1 - LATE_SHARE else None
 
 
 def _overload(costs: Costs) -> Reason | None:

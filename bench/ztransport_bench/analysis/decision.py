@@ -90,6 +90,23 @@ class Decision:
     _evidence: Evidence = field(repr=False, compare=False)
 
 
+def _rejected_share(decision: Decision) -> float | None:
+    """Return the share of rejections if they are why nothing is recommended; otherwise None."""
+    evidence = decision._evidence
+    if decision.recommended:
+        return None
+    scene = evidence.sweep.stated or evidence.sweep.closed
+    reasons = []
+    for name, trials in evidence.trials.items():
+        if trials.sustained and trials.rejection and not evidence.sweep.has_targets:
+            return trials.rejection.figures[0]  # All variants run the same handler.
+        if trials.sustained or trials.rejection:
+            reasons.append(trials.rejection)
+        elif scene and (costs := scene.of(name)):
+            reasons.append(_trials.only_rejections(costs.rejected, costs.offered))
+    return min((reason.figures[0] if reason else 0 for reason in reasons), default=0) or None
+
+
 def as_json(decision: Decision) -> dict[str, Any]:
     """Return a decision as dictionaries and lists."""
     names = ("ruled_out", "inconclusive", "capacity")

@@ -58,7 +58,7 @@ def cells(capacity: Capacity | None) -> list[str]:
 def limit(decision: Decision, variant: str) -> Iterator[str]:
     """State a variant's highest listed rate, and whether noise decided it."""
     sweep, trials = decision._evidence.sweep, decision._evidence.trials[variant]
-    if sweep._steps or trials.refutation or not trials.passed_rate:
+    if sweep._steps or trials.refutation or trials.rejection or not trials.passed_rate:
         return
     failure = "no higher one was offered"
     if trials.failed:
@@ -78,6 +78,8 @@ def planning(decision: Decision, variant: str) -> Iterator[str]:
     name = words.named(variant)
     if trials.sustained_rate:
         yield f"Plan with {trials.sustained_rate:,.0f} {sweep.noun} a second for {name}."
+    elif trials.rejection:
+        yield f"No rate to plan with for {name}: it {words.reason(trials.rejection)}."
     elif trials.refutation:
         lower = f"--rate {trials.sustained[0].rate / 2:.0f}"
         yield f"No rate is shown to pass{within(sweep)} for {name}."

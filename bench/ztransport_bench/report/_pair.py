@@ -13,7 +13,7 @@ from ztransport_bench.analysis._changes import Change, SustainedChange
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Record, Run
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.report import answer, words
+from ztransport_bench.report import _recommendation, answer, words
 from ztransport_bench.report.answer import Answer, Section
 from ztransport_bench.report.words import Grid
 
@@ -108,10 +108,13 @@ def answer_of(run: Run, summary: Summary) -> Answer:
         return usual
     old, new = (one.manifest for one in found.runs)
     caption = f"Before: {_side(old, new)}. Now: {_side(new, old)}. Brackets hold the 95 % interval."
-    budget = usual.recommendation if new.get("p99_budget_s") else ""
+    rejections = _recommendation.of_rejections(usual.decision)
+    budget = (
+        usual.recommendation.removeprefix(rejections).lstrip() if new.get("p99_budget_s") else ""
+    )
     return replace(
         usual,
-        recommendation=found.sentence(),
+        recommendation=f"{rejections} {found.sentence()}".lstrip(),
         sections=[Section(found.table(), budget)],
         caption=" ".join([caption, *notes(old, new), *answer._outcomes(summary, summary.scenes)]),
         notes=[*filter(None, [found.runs[0].cut]), *usual.notes],

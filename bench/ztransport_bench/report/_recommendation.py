@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from itertools import chain
 
 from ztransport_bench.analysis import _reasons
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.decision import Choice, Decision, Evidence
+from ztransport_bench.analysis.decision import Choice, Decision, Evidence, _rejected_share
 from ztransport_bench.analysis.intervals import INCONCLUSIVE, TIE
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import CLUSTER_ECHO, MAIN_WORKLOADS, Sweep, paired
@@ -24,6 +25,9 @@ SAID_ELSEWHERE = (_reasons.MORE_CPU, _reasons.EXPOSED, _reasons.LESS_CAPACITY)
 def text(summary: Summary, decision: Decision) -> str:
     """Format a decision as one paragraph."""
     evidence = decision._evidence
+    if opening := of_rejections(decision):
+        loads = (_sustained_load.observed(evidence, name) for name in evidence.trials)
+        return " ".join([opening, *chain.from_iterable(loads)])
     sentences = [*(_of_capacity if evidence.rate is None else _of_rate)(decision)]
     if summary.background_share:
         sentences += _sustained_load.with_background(evidence)
@@ -31,6 +35,24 @@ def text(summary: Summary, decision: Decision) -> str:
     if share := max((costs._rejected_share for costs in rows), default=0):
         sentences.append(f"Up to {words.percent(share)} of the replies were rejections.")
     return " ".join([*sentences, *_how_to_measure(summary, evidence)])
+
+
+def of_rejections(decision: Decision) -> str:
+    """Say that the server accepted hardly anything, with the remedy; empty if it did its work."""
+    if (share := _rejected_share(decision)) is None:
+        return ""
+    variants = decision._evidence.trials.values()
+    tails = [trial.tail for trials in variants for trial in (*trials.short, *trials.sustained)]
+    remedy = (
+        "Send messages that the server accepts: if it rejects duplicates, give --payload "
+        "MODULE:FUNCTION with unique ids."
+    )
+    if 2 * sum(tail.shed for tail in tails) > sum(tail._rejected for tail in tails):
+        remedy = "The server sheds the load: lower --rate, or raise the server's limit."
+    return (
+        f"{words.percent(share)} of the replies were rejections, which confirm no rate and no "
+        f"budget. {remedy}"
+    )
 
 
 def _of_capacity(decision: Decision) -> Iterator[str]:

@@ -65,6 +65,8 @@ def _outcome(tail: Tail, failure: _reasons.Reason | None) -> str:
         return f"left {lost}, and had {p99} for the rest"
     if failure and failure.cause == _reasons.SHEDS:
         return f"shed {words.percent(*failure.figures)} of the load"
+    if failure and failure.cause == _reasons.REJECTS:
+        return f"rejected {words.percent(*failure.figures)} of the load, with {p99}"
     return f"fell behind, with {p99}" if tail.is_overloaded else f"had {p99}"
 
 
