@@ -327,3 +327,10 @@ def test_a_failed_sustained_load_does_not_promote_an_untested_variant_that_tied(
     assert decide(summary_of(rates)).recommended == ("tls", NGINX)
     decision = decide(summary_of(rates, unbroken(1_000, 900)))
     assert (decision.recommended, decision.inconclusive[NGINX].cause) == ((), "no sustained load")
+
+
+@pytest.mark.parametrize("handler", [None, {"name": "shop:setup"}])
+@pytest.mark.parametrize("load", [{}, DISTURBED])
+def test_a_busy_machine_names_a_local_database_only_for_the_users_server(handler, load):
+    summary = summary_of(ONE_RATE, change=lambda one: one | load, custom={"handler": handler})
+    assert ("local database" in " ".join(answer.of(summary).notes)) == bool(handler and load)

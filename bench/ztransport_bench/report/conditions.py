@@ -74,6 +74,7 @@ def notes(summary: Summary) -> list[str]:
         *dict.fromkeys(_of_cores(summary)),
         *_of_proxies(summary.manifest),
         *_of_blocks(summary),
+        *_of_database(summary),
     ]
 
 
@@ -135,6 +136,16 @@ def _of_background(summary: Summary) -> Iterator[str]:
         text += " Only the CPU times that compare the two sides include it."
     is_busy = coverage._machine(summary) == coverage._BUSY
     yield f"{text} It can also make the machine look busy." if is_busy else text
+
+
+def _of_database(summary: Summary) -> Iterator[str]:
+    """Name the cause of a busy machine that `bench doctor` misses, as it is idle without load."""
+    custom = summary.manifest["scenario"].get("custom") or {}
+    if custom.get("handler") and coverage._machine(summary) == coverage._BUSY:
+        yield (
+            "If your server uses a local database, that makes the machine busy, and its CPU time "
+            "is not counted: move it to another host, or to other cores with taskset."
+        )
 
 
 def _of_cores(summary: Summary) -> Iterator[str]:
