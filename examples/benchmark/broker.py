@@ -1,25 +1,30 @@
-import gzip
-import tempfile
-from collections import deque
-from contextlib import asynccontextmanager
+import json
+import os
+import sqlite3
+from contextlib import closing, contextmanager
 
-import trio
+SCHEMA = """
+pragma journal_mode = wal;
+pragma synchronous = normal;
+create table if not exists orders (id text primary key, customer integer, item text);
+create index if not exists by_customer on orders (customer);
+"""
+QUERIES = {
+    "place": "insert into orders values (:id, :customer, :item)",
+    "recent": "select id, item from orders where customer = :customer order by rowid desc limit 5",
+}
 
 
-async def write_journal(journal, orders):
-    while True:
-        await trio.sleep(0.05)
-        while orders:
-            journal.write(gzip.compress(orders.popleft()))
-            await trio.lowlevel.checkpoint()
-        journal.flush()
+@contextmanager
+def setup(node):
+    with closing(sqlite3.connect(f"orders-{os.environ['BENCH_VARIANT']}.db")) as db:
+        db.executescript(SCHEMA)
 
+        @node.handle("orders")
+        def dispatch(message):
+            request = json.loads(message.payload)
+            with db:
+                rows = db.execute(QUERIES[request["kind"]], request).fetchall()
+            return json.dumps(rows).encode()
 
-@asynccontextmanager
-async def setup(node):
-    orders = deque()
-    node.handle("orders.place", lambda message: orders.append(message.payload))
-    with tempfile.TemporaryFile() as journal:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(write_journal, journal, orders)
-            yield
+        yield

@@ -3,8 +3,10 @@
 import runpy
 import shlex
 import shutil
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -13,6 +15,8 @@ import pytest
 import ztransport_bench
 from tests.support.pages import BLOCK
 from tests.support.tree import ROOT
+from ztransport_bench.plan.settings import profile_of, read
+from ztransport_bench.run.hosts import Hosts
 
 BLOCKS = BLOCK.findall((ROOT / "docs/guide/benchmark.md").read_text(encoding="utf-8"))
 FILES = {name: text for _, name, text in BLOCKS if name}
@@ -42,6 +46,14 @@ def test_the_guide_shows_the_examples_files():
 def test_a_command_of_the_guide_ends_with_its_page(line):
     done = run(line, *(f"--{name}={value}" for name, value in SHORT.items()))
     assert (done.returncode, "\nPage: " in done.stdout) == (0, True), done.stderr
+    assert "standard error" not in done.stderr
+
+
+def test_the_guides_broker_stores_the_orders_of_a_second_run_too():
+    for _ in range(2):
+        Hosts.local().checked(profile_of(read(Path("orders.toml"))))
+    with closing(sqlite3.connect("orders-check.db")) as db:
+        assert db.execute("select count(*) from orders").fetchone() == (4,)
 
 
 def test_the_guides_program_prints_the_answer(monkeypatch, capsys):
