@@ -1,6 +1,8 @@
 """The answer for a cluster whose costs differ by rate and size, on synthetic runs."""
 
 import itertools
+import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,11 +14,25 @@ from ztransport_bench.analysis.record import Run
 from ztransport_bench.comparisons import update_docs
 from ztransport_bench.host.placement import assigned
 from ztransport_bench.plan import workloads
-from ztransport_bench.report import _added_costs, answer, budget, compare, export, provisional
+from ztransport_bench.report import (
+    _added_costs,
+    answer,
+    budget,
+    charts,
+    compare,
+    export,
+    provisional,
+    verbose,
+    words,
+)
 
 NAMES = ("plain", "tls", "proxy-tls:nginx", "proxy-sidecars:nginx")
 STATED, LARGE = ("cluster-echo", 2_000), ("cluster-64k", 400)
 TIE = "TLS at nginx needs about the same CPU time, but leaves the hop to the broker unencrypted."
+LARGE_TLS = (
+    "At 64 KiB, TLS in the process adds 220 ±6 µs of CPU time for both hops, and TLS at nginx"
+)
+LARGE_MESH = "For both hops, the nginx mesh adds 900 ±20 µs."
 CPU_US = {
     STATED: (150, 168, 215, 330),
     ("cluster-echo", None): (15, 18, 60, 80),
@@ -63,8 +79,8 @@ def test_the_answer_and_the_first_answer_lead_with_the_cost_at_the_stated_rate()
 @pytest.mark.parametrize(
     ("nginx_us", "ending"),
     [
-        (660, "of CPU time (120 %)."),
-        (520, f"At 64 KiB, {TIE}"),
+        (660, f"{LARGE_TLS} 360 ±10 µs for the first hop alone. {LARGE_MESH}"),
+        (520, f"{LARGE_TLS} 220 ±6 µs for the first hop alone. {LARGE_MESH}"),
         (400, "For requests of 64 KiB, use TLS at nginx with plaintext behind it."),
     ],
 )
@@ -138,10 +154,8 @@ def test_the_first_answer_shows_a_long_title_whole():
         (STATED, 215, "For small messages, TLS in the process is cheapest."),
         (STATED, 168, "TLS in the process and TLS at nginx show no clear difference"),
         (STATED, 155, "For small messages, TLS at nginx is cheapest."),
-        (LARGE, 522, f"At 64 KiB, {TIE}"),
-        (LARGE, 546, "needs 5 % more CPU time than TLS in the process"),
-        (LARGE, 650, "needs 25 % more CPU time than TLS in the process, and leaves"),
-        (LARGE, 390, "needs 25 % less CPU time than TLS in the process, but leaves"),
+        (LARGE, 522, f"{LARGE_TLS} 222 ±7 µs for the first hop alone. {LARGE_MESH}"),
+        (LARGE, 390, f"{LARGE_TLS} 90 ±5 µs for the first hop alone. {LARGE_MESH}"),
     ],
 )
 def test_the_readmes_verdict_follows_the_figures(load, nginx_us, said):
@@ -299,7 +313,7 @@ def test_a_wide_interval_is_inconclusive_on_the_terminal_and_in_the_manual():
         one["cpu_us"]["broker"] *= 1.3 ** (-1) ** one["block"]
     for text in (text_of(run), published(run)):
         assert "has an inconclusive cost in" in text
-        assert "TLS at nginx may need more or less CPU time" in text
+        assert re.search("At 64 KiB, TLS in the process adds 220 ±[12].0 µs", text)
         assert "no measurable cost" not in text
         assert "about the same" not in text
 
@@ -308,3 +322,47 @@ def test_the_first_answer_shows_no_rate_but_the_users():
     run = run_of()
     run.manifest["scenario"]["rates_asked"] = [20_000]
     assert "2,000/s" not in provisional.text(run)
+
+
+def noisy(change, spread):
+    """A run in which TLS changes every figure of the echo by `change`, give or take `spread`."""
+    run = run_of({STATED: (150, 150, 215, 330), ("cluster-echo", None): (15, 15, 60, 80)})
+    for one in run.windows:
+        if (one["variant"], one["workload"]) == ("tls", "cluster-echo"):
+            factor = change * spread ** (-1) ** one["block"]
+            one["cpu_us"]["broker"] *= factor
+            one["count"] = one["count"] if one["rate_asked"] else round(one["count"] * factor)
+    return statistics.summarise(run)
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+@pytest.mark.parametrize(
+    ("change", "spread", "is_noise"), [(1.13, 1.3, True), (1.03, 1.05, False), (1.6, 1.3, False)]
+)
+def test_only_a_wide_change_without_a_verdict_loses_its_figure_and_its_bar(
+    change, spread, is_noise, sign
+):
+    summary = noisy(change**sign, spread)
+    at_rate, _, throughput = (section.grid.rows[0][2] for section in answer.of(summary).sections)
+    assert [at_rate == "inconclusive", throughput == "inconclusive"] == [is_noise] * 2
+    assert len(charts.overview(summary).axes[0].patches) == 6 - is_noise
+    assert len(charts.added(answer.main_sweep(summary)).axes[0].patches) == 3 - is_noise
+    assert words.signed(change**sign) in verbose.details(summary)
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_rough"), [("generator-bound", False), ("steal", True), ("load", True)]
+)
+def test_late_sends_do_not_make_a_cpu_time_rough_but_other_work_does(reason, is_rough):
+    run = run_of()
+    first = next(one for one in run.windows if (one["workload"], one["rate_asked"]) == LARGE)
+    first.update(valid=False, reasons=[f"{reason}: much"])
+    assert ("Rough" in text_of(run)) == is_rough
+
+
+@pytest.mark.parametrize(("width", "count"), [(10, 2), (30, 0)])
+def test_mutual_tls_has_a_column_in_all_tables_or_in_none(width, count):
+    headers = ["", "TLS", "mutual TLS"]
+    grids = (words.Grid(headers, [["n" * 20, "1" * size, "1" * size]]) for size in (1, width))
+    found = replace(answer.of(noisy(1, 1)), sections=list(map(answer.Section, grids)))
+    assert found.table_text().count("mutual TLS") == count

@@ -51,6 +51,8 @@ fewer, the variance estimate is too uncertain.
 TIE_SHARE = 0.05
 """The equivalence margin: two variants tie if their ratio's whole interval is this close to 1."""
 DIFFERENCE_MIN = 1.01
+_DECISIVE_SPAN = 1.2
+"""An interval whose ends are within this factor bounds a cost, even without a verdict."""
 RESAMPLES = 400
 LOG_WIDTH_MAX = math.log(1e3)
 DIFFERENCE, TIE, INCONCLUSIVE = "difference", "tie", "inconclusive"
@@ -254,6 +256,15 @@ def finding(estimate: Estimate, control: Estimate | None = None) -> str:
         return DIFFERENCE
     is_near = estimate.low >= 1 - TIE_SHARE and estimate.high <= 1 + TIE_SHARE
     return TIE if is_near else INCONCLUSIVE
+
+
+def _is_noise(estimate: Estimate, found: str) -> bool:
+    """Whether a ratio with this finding is too uncertain for a summary to show.
+
+    Before there are blocks enough for a finding, an interval that excludes 1 stands in for one.
+    """
+    is_open = found == INCONCLUSIVE if estimate.has_verdict else not estimate.excludes_one
+    return is_open and estimate.generations > 1 and estimate.high > _DECISIVE_SPAN * estimate.low
 
 
 def _cost(finding: str, cost_ratio: float) -> str:

@@ -116,6 +116,10 @@ class Comparison:
         return self.verdict == intervals.RESOLVED
 
     @property
+    def _is_noise(self) -> bool:
+        return intervals._is_noise(self.ratio, self.finding)
+
+    @property
     def _cost(self) -> str:
         """The finding for `over`: cheaper, tie, inconclusive or dearer."""
         exponent = -1 if self.metric == THROUGHPUT else 1
@@ -227,6 +231,12 @@ class Scene:
     def rough(self) -> bool:
         """Whether the machine was so busy that measurements disturbed by other load count too."""
         return any(costs.rough for costs in self.costs)
+
+    @property
+    def _has_rough_cpu(self) -> bool:
+        """Whether the CPU time is rough too. An open loop's late sends only raise its latency."""
+        kinds = {kind for costs in self.costs for kind in costs.invalid}
+        return self.rough and (not self.rate or bool(kinds & validity._OF_OTHER_WORK))
 
     def counts(self, window: Record) -> bool:
         """Whether the given measurement window is valid enough to enter these statistics."""

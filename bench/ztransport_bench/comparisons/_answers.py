@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis._reasons import DEARER
 from ztransport_bench.analysis.decision import Decision
-from ztransport_bench.analysis.intervals import INCONCLUSIVE, TIE
+from ztransport_bench.analysis.intervals import TIE
 from ztransport_bench.analysis.sweep import Sweep, paired
-from ztransport_bench.report import _added_costs, words
+from ztransport_bench.report import _added_costs, _large_requests, words
 from ztransport_bench.report._added_costs import UNCLEAR
-from ztransport_bench.report._recommendation import SIMILAR
 
 
 def cheapest(decision: Decision, subject: str = "small messages") -> str:
@@ -40,9 +38,9 @@ def handler(sweep: Sweep) -> Iterator[str]:
 
 
 def large(sweep: Sweep) -> Iterator[str]:
-    """Say what TLS costs, and whether a proxy is cheaper."""
+    """Say what TLS costs, and what a proxy and a mesh do."""
     yield from _cost_of_tls(sweep, words.named(st.TLS))
-    yield from proxy_instead(sweep)
+    yield from _large_requests.sentences(sweep)
 
 
 def publishing(sweep: Sweep) -> Iterator[str]:
@@ -53,20 +51,6 @@ def publishing(sweep: Sweep) -> Iterator[str]:
 def connections(sweep: Sweep) -> Iterator[str]:
     """Say what a handshake costs."""
     return _additions(sweep, st.SERVER_CPU, "In server CPU time, a handshake")
-
-
-def proxy_instead(sweep: Sweep) -> Iterator[str]:
-    """Compare the CPU time of TLS at a proxy with that of TLS in the process."""
-    proxy, scene = sweep.proxies[0] or "", sweep.stated or sweep.closed
-    comparison = paired(scene, proxy, st.TLS, st.SERVER_CPU)
-    if not (scene and comparison) or scene._obstacle(proxy, st.TLS):
-        return
-    direction, link = ("more", "and") if comparison._cost == DEARER else ("less", "but")
-    change = f"{abs(100 * (comparison.ratio.median - 1)):.0f} % {direction}"
-    cost = SIMILAR.get(comparison._cost, f"needs {change} CPU time than TLS in the process")
-    if comparison._cost == INCONCLUSIVE:
-        cost += f" {words.bounds(comparison.ratio)}"
-    yield f"{words.named(proxy)} {cost}, {link} leaves the hop to the broker unencrypted."
 
 
 def _main_variants(sweep: Sweep) -> list[str]:

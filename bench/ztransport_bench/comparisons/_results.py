@@ -26,6 +26,7 @@ from ztransport_bench.report import (
     _added_costs,
     _capacities,
     _cores,
+    _large_requests,
     _recommendation,
     _workload_tables,
     conditions,
@@ -48,7 +49,7 @@ def first_screen(summary: Summary) -> list[str]:
     """Return the README's paragraphs: the main variants, the verdict and the conditions."""
     sweep, large = main_sweep(summary), sweep_of(summary, CLUSTER_LARGE)
     names = [name for name in sweep.columns if name != st.MTLS]
-    at_size = (f"At 64 KiB, {text}" for text in _answers.proxy_instead(large))
+    at_size = _large_requests.sentences(large)
     remarks = [*_load(sweep, "request"), *_machine(summary)]
     remarks += _disturbance(summary) if summary.throttled else ()
     table = _table(sweep, names, deep(summary))

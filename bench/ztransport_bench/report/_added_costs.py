@@ -49,7 +49,18 @@ def amount(more: Estimate, sign: str = "") -> str:
     return " to ".join(f"{float(f'{end:.2g}'):{sign},.10g}" for end in (more.low, more.high))
 
 
+def is_noise(scene: Scene | None, variant: str, metric: str) -> bool:
+    """Whether a variant adds an amount that is too uncertain for a summary to show."""
+    comparison = paired(scene, variant, st.PLAIN, metric)
+    return bool(of(scene, variant, metric) and comparison and comparison._is_noise)
+
+
 def cell(scene: Scene, variant: str, metric: str) -> str:
+    """Format a summary's cell: the `figure`, unless that is noise."""
+    return INCONCLUSIVE if is_noise(scene, variant, metric) else figure(scene, variant, metric)
+
+
+def figure(scene: Scene, variant: str, metric: str) -> str:
     """Format what a variant adds to plaintext, or its own figure if there is nothing to add to."""
     if state := scene._obstacle(variant):
         return state

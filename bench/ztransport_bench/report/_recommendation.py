@@ -11,9 +11,22 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.decision import Choice, Decision, Evidence, _rejected_share
 from ztransport_bench.analysis.intervals import INCONCLUSIVE, TIE
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.analysis.sweep import CLUSTER_ECHO, MAIN_WORKLOADS, Sweep, paired
+from ztransport_bench.analysis.sweep import (
+    CLUSTER_ECHO,
+    CLUSTER_LARGE,
+    MAIN_WORKLOADS,
+    Sweep,
+    paired,
+    sweep_of,
+)
 from ztransport_bench.plan.variants import EDGE
-from ztransport_bench.report import _added_costs, _capacities, _sustained_load, words
+from ztransport_bench.report import (
+    _added_costs,
+    _capacities,
+    _large_requests,
+    _sustained_load,
+    words,
+)
 
 EXPOSED = "with plaintext behind it"
 SIMILAR = {TIE: "needs about the same CPU time", INCONCLUSIVE: "may need more or less CPU time"}
@@ -29,6 +42,7 @@ def text(summary: Summary, decision: Decision) -> str:
         loads = (_sustained_load.observed(evidence, name) for name in evidence.trials)
         return " ".join([opening, *chain.from_iterable(loads)])
     sentences = [*(_of_capacity if evidence.rate is None else _of_rate)(decision)]
+    sentences += _of_large_requests(summary, decision)
     if summary.background_share:
         sentences += _sustained_load.with_background(evidence)
     rows = evidence.sweep.stated.costs if evidence.sweep.stated else []
@@ -107,12 +121,16 @@ def _of_choice(decision: Decision) -> Iterator[str]:
     yield from _sustained_load.observed(evidence, best)
     yield from _sustained_load.caveat(evidence, best)
     yield from _costs(decision)
-    if (large := evidence.large).best and large.best != names:
-        others = " or ".join(_named(sweep, name) for name in large.best)
+
+
+def _of_large_requests(summary: Summary, decision: Decision) -> Iterator[str]:
+    evidence = decision._evidence
+    if not (decision.recommended and evidence.large.best):
+        return
+    yield from _large_requests.sentences(sweep_of(summary, CLUSTER_LARGE))
+    if evidence.large.best != decision.recommended:
+        others = " or ".join(_named(evidence.sweep, name) for name in evidence.large.best)
         yield f"For requests of 64 KiB, use {others}."
-    else:
-        exposed = [name for name in large.exposed if name not in evidence.choice.exposed]
-        yield from (f"At 64 KiB, {sentence}" for sentence in _exposed(large, exposed))
 
 
 def verdict(decision: Decision) -> str:

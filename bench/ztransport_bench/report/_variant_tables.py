@@ -85,13 +85,17 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
     return _grid(f"at {scene.rate or 0:,.0f} messages/s", scene, variants, columns)
 
 
-def added_at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
+def added_at_rate(
+    scene: Scene | None,
+    variants: Sequence[str],
+    cell: Callable[[Scene, str, str], str] = _added_costs.cell,
+) -> Grid:
     """Like `at_rate`, but begin with the CPU time and latency that a variant adds to plaintext."""
     if scene is None or scene._obstacle(st.PLAIN):
         return at_rate(scene, variants)
     columns: list[Column] = [
-        ("CPU µs", lambda row: _added_costs.cell(scene, row.variant, st.SERVER_CPU)),
-        ("p50 µs", lambda row: _added_costs.cell(scene, row.variant, st.P50)),
+        ("CPU µs", lambda row: cell(scene, row.variant, st.SERVER_CPU)),
+        ("p50 µs", lambda row: cell(scene, row.variant, st.P50)),
         ("p90", lambda row: words.supported_duration(row.p90_us)),
         _P99,
         CORES,

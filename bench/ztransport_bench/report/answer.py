@@ -6,6 +6,7 @@ import html
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import compress
 from typing import NamedTuple
 
 from ztransport_bench.analysis import statistics as st
@@ -77,7 +78,9 @@ class Answer:
         return "\n\n".join(filter(None, (*head, *self._tables(), *foot)))
 
     def _tables(self) -> Iterator[str]:
-        return ("\n".join([*_fitted(grid), *words.wrapped(text)]) for grid, text in self.sections)
+        grids = [section.grid for section in self.sections]
+        for grid, remark in self.sections:
+            yield "\n".join([*_fitted(grid, grids), *words.wrapped(remark)])
 
     def _repr_html_(self) -> str:
         return f'<pre style="font-family: monospace">{html.escape(str(self))}</pre>'
@@ -88,13 +91,21 @@ def _paragraph(*texts: str) -> str:
     return "\n".join(line for text in texts for line in words.wrapped(text))
 
 
-def _fitted(grid: Grid) -> list[str]:
-    """Format a table. If wide intervals leave no room for short names, drop mutual TLS's column."""
-    grid = words.narrowed(grid, _variant_tables.OPTIONAL)
+def _fitted(grid: Grid, among: Sequence[Grid] = ()) -> list[str]:
+    """Format a table. If any has no space for its short names, all lose mutual TLS's column."""
+    if any(map(_is_crowded, (grid, *among))):
+        grid = _without(grid, words.heading(st.MTLS))
+    return words.aligned(words.narrowed(grid, _variant_tables.OPTIONAL))
+
+
+def _is_crowded(grid: Grid) -> bool:
     short = [row for row in grid.rows if len(row[0]) <= SHORT_NAME_MAX]
-    if len(words.aligned(Grid(grid.headers, short))) > 1 + len(short):
-        grid = words.narrowed(grid, [words.heading(st.MTLS)])
-    return words.aligned(grid)
+    return len(words.aligned(Grid(grid.headers, short))) > 1 + len(short)
+
+
+def _without(grid: Grid, heading: str) -> Grid:
+    kept = [name != heading for name in grid.headers]
+    return Grid([*compress(grid.headers, kept)], [[*compress(row, kept)] for row in grid.rows])
 
 
 def of(summary: Summary) -> Answer:
@@ -107,8 +118,9 @@ def of(summary: Summary) -> Answer:
     shown = [*scenes, *filter(None, [sweep.stated])]
     decision, others, remark = decide(summary), Grid([], []), ""
     advice = _recommendation.text(summary, decision)
+    of_cpu = []
     if len(scenes) > 1:
-        shown += [scene for scene in summary.scenes if _workload_tables.cpu_title(scene, sweep)]
+        of_cpu = [scene for scene in summary.scenes if _workload_tables.cpu_title(scene, sweep)]
         if delivery := _delivery(summary, sweep):
             shown, remark = [*shown, delivery], "Delivery is a median."
         title, sections = TITLE, _of_workloads(summary, sweep, advice)
@@ -117,11 +129,12 @@ def of(summary: Summary) -> Answer:
         title, sections = _title(sweep), _of_variants(summary, sweep, rated, variants)
     if decision.capacity:
         sections = _of_capacity(summary, decision, sections)
-    shown = [scene for scene in summary.scenes if any(scene is own for own in shown)]
-    # A rough result that the summary does not show must not cast doubt on the others.
+    # A rough figure that the summary does not show must not cast doubt on the others.
+    doubted = [*shown, *(scene for scene in of_cpu if scene._has_rough_cpu)]
     relevant = replace(
-        summary, scenes=[scene for scene in summary.scenes if not scene.rough or scene in shown]
+        summary, scenes=[scene for scene in summary.scenes if not scene.rough or scene in doubted]
     )
+    shown = [scene for scene in summary.scenes if any(scene is own for own in shown + of_cpu)]
     texts = [advice, *(cell for grid, _ in sections for row in grid.rows for cell in row)]
     return Answer(
         title=f"{label}: {title}" if label else title,

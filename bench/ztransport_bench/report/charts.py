@@ -17,7 +17,7 @@ from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLoca
 from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.decision import Decision
-from ztransport_bench.analysis.intervals import Estimate
+from ztransport_bench.analysis.intervals import INCONCLUSIVE, Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.analysis.sweep import Sweep, main_sweep
 from ztransport_bench.plan.variants import TWINS
@@ -83,23 +83,26 @@ def added(sweep: Sweep) -> Figure | None:
     return figure
 
 
-def _additions(sweep: Sweep, metric: str) -> Iterator[tuple[str, Estimate]]:
+def _additions(sweep: Sweep, metric: str) -> Iterator[tuple[str, Estimate | None]]:
+    """Yield what each variant adds; None for noise, which gets no bar."""
     for name in sweep.variants:
         more = _added_costs.of(sweep.stated, name, metric)
         if name not in TWINS and more and more.has_verdict:
-            yield name, more
+            yield name, None if _added_costs.is_noise(sweep.stated, name, metric) else more
 
 
-def _draw_additions(panel: Axes, additions: Mapping[str, Estimate]) -> None:
+def _draw_additions(panel: Axes, additions: Mapping[str, Estimate | None]) -> None:
     for place, (name, more) in enumerate(additions.items()):
-        panel.barh(place, more.median, 0.7, color=style.setup_colour(name))
-        panel.plot([more.low, more.high], [place] * 2, color=INK, linewidth=1.5)
+        if more:
+            panel.barh(place, more.median, 0.7, color=style.setup_colour(name))
+            panel.plot([more.low, more.high], [place] * 2, color=INK, linewidth=1.5)
+        label = _added_costs.text(more) if more else INCONCLUSIVE
         edges = panel.get_yaxis_transform()
-        panel.text(1.02, place, _added_costs.text(more), transform=edges, va="center", fontsize=9)
+        panel.text(1.02, place, label, transform=edges, va="center", fontsize=9)
     panel.set_yticks(range(len(additions)), list(map(words.brief_way, additions)))
     panel.tick_params(labelsize=9, left=False)
     panel.locator_params(axis="x", nbins=4)
-    panel.invert_yaxis()
+    panel.set_ylim(len(additions) - 0.5, -0.5)
 
 
 def overview(summary: Summary) -> Figure | None:
@@ -124,8 +127,8 @@ def overview(summary: Summary) -> Figure | None:
         for scene, own in groups:
             _draw_workload(panel, place, scene, own)
             place += HEADING_BARS + len(own) + 0.5
-        ratios = [one.ratio for _, own in groups for one in own]
-        most = max(1.0, *(one.high if one.has_verdict else one.median for one in ratios))
+        ratios = [one.ratio for _, own in groups for one in own if not one._is_noise]
+        most = max([1.0, *(one.high if one.has_verdict else one.median for one in ratios)])
         panel.set(xlim=(-0.85 * most, 1.45 * most), ylim=(place, -0.2), yticks=[])
         panel.set_xticks([0, 0.5, 1] if most < 1.5 else [0, 1])
         panel.xaxis.set_major_formatter(FuncFormatter(lambda share, _: f"{100 * share:.0f} %"))
@@ -151,8 +154,9 @@ def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comp
     panel.plot([1, 1], [first - 0.5, first + len(changes) - 0.5], ":", color=INK, linewidth=1)
     for number, one in enumerate(changes):
         place, ratio = first + number, one.ratio
-        panel.barh(place, ratio.median, 0.7, color=style.setup_colour(one.over))
-        if ratio.has_verdict:
+        if not one._is_noise:
+            panel.barh(place, ratio.median, 0.7, color=style.setup_colour(one.over))
+        if ratio.has_verdict and not one._is_noise:
             panel.plot([ratio.low, ratio.high], [place] * 2, color=INK, linewidth=1.5)
         name = words.shortened(words.brief_way(one.over), 24)
         panel.text(-0.03, place, name, ha="right", **text)

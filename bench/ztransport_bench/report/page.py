@@ -155,7 +155,7 @@ def _charts(summary: Summary, decision: Decision) -> Iterator[Chart]:
         CAPACITY: _capacities.STAIRCASE,
     }
     for number, (caption, figure) in enumerate(drawn.items()):
-        if figure and figure.axes[0].has_data():
+        if figure and any(panel.has_data() for panel in figure.axes):
             svg = charts.svg(figure, f"chart{number}", caption)
             yield Chart(svg, caption, remarks.get(caption, ""))
 

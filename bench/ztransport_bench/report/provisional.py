@@ -29,12 +29,12 @@ def text(run: Run) -> str:
     notes = words.wrapped(" ".join(conditions._of_background(summary)))
     if not (closed := [scene for scene in summary.scenes if scene.rate is None]):
         return "\n".join([TITLE, answer.of(summary).table_text(), *notes])
-    lines = [f"{TITLE} (± is the 95 % interval)"]
+    grids = [_workload_tables.throughput(closed, sweep)]
     asked = scenario.get("rates_asked")
     if sweep.stated and (not asked or sweep.stated.rate in asked):
-        lines += [*answer._fitted(_workload_tables.latency(sweep)), ""]
-    lines += answer._fitted(_workload_tables.throughput(closed, sweep))
-    lines += notes
+        grids.insert(0, _workload_tables.latency(sweep))
+    tables = "\n\n".join("\n".join(answer._fitted(grid, grids)) for grid in grids)
+    lines = [f"{TITLE} (± is the 95 % interval)", tables, *notes]
     return "\n".join([*lines, *words.wrapped(_cores.sentences(run.manifest, closed))])
 
 

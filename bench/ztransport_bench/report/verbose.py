@@ -7,6 +7,7 @@ from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import grpc_scene
 from ztransport_bench.report import (
+    _added_costs,
     _capacities,
     _comparison_sentences,
     _cores,
@@ -36,7 +37,8 @@ def details(summary: Summary) -> str:
         sweep = decision._evidence.sweep
         parts += ["", grid_text(_capacities.p99_by_rate(decision._evidence))]
         if sweep.stated:
-            parts += ["", grid_text(_variant_tables.added_at_rate(sweep.stated, sweep.variants))]
+            added = _variant_tables.added_at_rate(sweep.stated, sweep.variants, _added_costs.figure)
+            parts += ["", grid_text(added)]
     if grpc := grpc_scene(summary):
         title, cores = words.marked(grpc.title, grpc), _cores.sentences(summary.manifest, [grpc])
         parts += ["", printable(title), grid_text(_variant_tables.grpc(grpc))]

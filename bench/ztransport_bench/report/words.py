@@ -272,6 +272,8 @@ def change(one: Comparison | None) -> str:
 
 def brief_change(one: Comparison) -> str:
     """Format a comparison compactly, with the longer side of its interval: "-51 % ±4"."""
+    if one._is_noise:
+        return intervals.INCONCLUSIVE
     return with_reach(one.ratio) if one.ratio.has_verdict else f"about {signed(one.ratio.median)}"
 
 
