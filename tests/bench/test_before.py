@@ -16,6 +16,7 @@ import pytest
 
 import ztransport
 import ztransport_bench
+from tests.support.repositories import commit, git, write
 from tests.support.tree import ROOT
 from ztransport_bench import BenchError, cli
 from ztransport_bench.analysis.record import RunDirectory, open_run
@@ -53,11 +54,6 @@ def add(server):
     methods = {"Place": grpc.unary_unary_rpc_method_handler(place)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("shop.Orders", methods)])
 """
-
-
-def write(path, text):
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(text)
 
 
 @pytest.fixture
@@ -100,16 +96,6 @@ def measured(top, **settings):
 
 def answer(top):
     return " ".join(str(ztransport_bench.answer(ztransport_bench.load(top / "r"))).split())
-
-
-def git(*words, cwd=None):
-    options = ["-c", "user.name=test", "-c", "user.email=test@localhost", "-c", "gc.auto=0"]
-    subprocess.run(["git", *options, *words], cwd=cwd, check=True, capture_output=True)
-
-
-def commit(folder):
-    for words in (["init"], ["add", "."], ["commit", "-m", "first"]):
-        git(*words, cwd=folder)
 
 
 def test_both_sides_get_the_same_messages_and_new_processes_in_each_block(top, capsys):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import subprocess
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from ztransport_bench.host.errors import BenchError
@@ -37,6 +39,19 @@ def output(folder: Path, *arguments: str) -> str | None:
         return run(folder, *arguments)
     except BenchError:
         return None
+
+
+def untracked(files: Iterable[Path], *, only_ignored: bool = False) -> Iterator[Path]:
+    """Yield those files that Git does not track. Outside a repository, it also ignores none."""
+    by_folder = defaultdict[Path, list[tuple[str, Path]]](list)
+    for file in files:
+        # Git does not look behind a symbolic link. Asking in each folder reaches into submodules.
+        entry = next((one for one in reversed(file.parents) if one.is_symlink()), file)
+        by_folder[entry.parent].append((entry.name, file))
+    selection = ("--others", "--ignored", "--exclude-standard") if only_ignored else ("--cached",)
+    for folder, entries in by_folder.items():
+        listed = {*(output(folder, "ls-files", "-z", *selection, ":(glob)*") or "").split("\0")}
+        yield from (file for name, file in entries if (name in listed) == only_ignored)
 
 
 def unpack(repository: Path, commit: str, folder: Path, index: Path) -> None:

@@ -34,6 +34,8 @@ class Before:
     """The commit to unpack from the repository at `base`."""
     software: Mapping[str, object] = field(default_factory=dict)
     """What a checkout's own virtual environment changes in the record's environment."""
+    files: Mapping[str, list[str]] = field(default_factory=dict)
+    """The names of the files that cast doubt on the comparison, by their key in the record."""
 
 
 def anchored(given: object, directory: Path) -> object:

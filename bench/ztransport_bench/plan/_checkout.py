@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
 
@@ -19,6 +19,11 @@ def is_installed(path: Path) -> bool:
     return bool(INSTALLED & {*path.parts}) or path.is_relative_to(
         Path(os.__file__).parent.resolve()
     )
+
+
+def is_extension(file: Path) -> bool:
+    """Whether a file is compiled code, which only a build can give the earlier side."""
+    return ".so" in file.suffixes
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +56,10 @@ class Checkout:
     def counterpart(self, path: Path) -> Path:
         """Return the earlier version of a path of the current code, and any other unchanged."""
         return Path(self.earlier, path.relative_to(self.current)) if self.is_current(path) else path
+
+    def swapped(self) -> Checkout:
+        """Return the two folders in each other's roles."""
+        return Checkout(self.earlier, self.current)
 
     def enter(self) -> None:
         """Make this process and its children run as if started in the earlier checkout."""
@@ -89,14 +98,30 @@ class _Guard:
         spec = next(
             filter(None, (finder.find_spec(name, path, target) for finder in finders)), None
         )
-        if (
-            spec
-            and spec.has_location
-            and self._checkout.is_current(Path(str(spec.origin)).resolve())
-        ):
-            Path(self._checkout.failure_file).write_text(imports_current(str(spec.origin)), "utf-8")
-            os._exit(1)  # the user's code might catch an exception
+        found = spec or self._current_extension(name, path or ())
+        if found and found.has_location:
+            self._refuse_if_current(Path(str(found.origin)).resolve())
         return spec
+
+    def _current_extension(self, name: str, path: Sequence[str]) -> ModuleSpec | None:
+        """Find an extension that only the current package has. Its absence is often tolerated."""
+        folders = [str(self._checkout.swapped().counterpart(Path(one))) for one in path]
+        spec = PathFinder.find_spec(name, folders)
+        return spec if spec and is_extension(Path(str(spec.origin))) else None
+
+    def _refuse_if_current(self, file: Path) -> None:
+        if self._checkout.is_current(file):
+            text = lacks_extension(file) if is_extension(file) else imports_current(str(file))
+            Path(self._checkout.failure_file).write_text(text, "utf-8")
+            os._exit(1)  # the user's code might catch an exception
+
+
+def lacks_extension(file: Path) -> str:
+    """Explain why a run is refused whose earlier side lacks this extension of the current code."""
+    return (
+        f"it lacks the built extension {file}, and a copy of yours would hide a change there. "
+        "Build the earlier code in a checkout with its own .venv, and name that checkout"
+    )
 
 
 def imports_current(file: str) -> str:

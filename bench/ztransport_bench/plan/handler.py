@@ -23,6 +23,9 @@ LOOPS = ("trio", "asyncio", "uvloop")
 TIMESTAMP_BYTES = 16
 """The length of the timestamps that begin a published message."""
 RELATIVE_IMPORT = re.compile(rb"^\s*from\s+\.", re.MULTILINE)
+_NOT_IN_CHECKOUT = (
+    "name a checkout in which it is generated, or one whose own .venv has it, if it is a library"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +53,8 @@ class Handler:
     start_s: float = 0.0
     _modules: Mapping[str, tuple[str, str]] = field(default_factory=dict, repr=False, compare=False)
     """In a run with `--before`, the file and hash of each module that the trial imported."""
+    _inputs: Mapping[str, list[int]] = field(default_factory=dict, repr=False, compare=False)
+    """In such a run, the files that the trial read, with their size and time before it did."""
     _before: str = ""
     """The name of the earlier code, if this function is part of it."""
     _checkout: Checkout | None = None
@@ -87,10 +92,8 @@ class Handler:
         try:
             module = importlib.import_module(self.module)
         except ModuleNotFoundError as error:
-            raise BenchError(
-                f"{self.title}: there is no module {error.name}: run in its directory, "
-                "or install it"
-            ) from None
+            remedy = _NOT_IN_CHECKOUT if self._checkout else "run in its directory, or install it"
+            raise BenchError(f"{self.title}: there is no module {error.name}: {remedy}") from None
         function = self.name.partition(":")[2]
         try:
             return reduce(getattr, function.split("."), module)

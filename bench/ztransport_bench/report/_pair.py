@@ -31,7 +31,18 @@ DOUBTS = {
     _pairs.REFUSALS: "the new code rejects or fails {} of the messages, up from {}",
     _pairs.UNFINISHED: "the run is not finished",
 }
-SHARED_SHOWN = 5
+OF_FILES = {
+    "lent_files": "Git ignores {}, so both sides used yours: a change there cannot show.",
+    "unequal_files": (
+        "The sides differ in {}, which Git does not track. Unless that is your change, make them "
+        "alike and measure again."
+    ),
+    "changed_dependencies": (
+        "The dependencies in {} differ, but both sides used your installed libraries. To measure "
+        "an upgrade, name a checkout with its own .venv."
+    ),
+}
+NAMES_SHOWN = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,8 +138,8 @@ def notes(old: Record, new: Record) -> Iterator[str]:
     if pair.get("is_identical"):
         yield "Both sides imported identical code."
     elif shared := pair.get("shared_modules"):
-        names = [*shared[:SHARED_SHOWN], *["others"] * (len(shared) > SHARED_SHOWN)]
-        yield f"Both sides import the same {words.listed(names)}, so a change there cannot show."
+        yield f"Both sides import the same {_some(shared)}, so a change there cannot show."
+    yield from (text.format(_some(pair[key])) for key, text in OF_FILES.items() if pair.get(key))
     if sizes := _pairs.unequal_storage(old, new):
         yield (
             "The sides began with different data, in files of {:,} and {:,} bytes: remove what "
@@ -139,6 +150,11 @@ def notes(old: Record, new: Record) -> Iterator[str]:
             "The checkouts are on different file systems. If your code writes files there, name a "
             "checkout beside yours."
         )
+
+
+def _some(names: Sequence[str]) -> str:
+    more = len(names) - NAMES_SHOWN
+    return words.listed([*names[:NAMES_SHOWN], f"{more} others"] if more > 1 else names)
 
 
 def change(ratio: Estimate) -> str:

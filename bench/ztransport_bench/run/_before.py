@@ -9,20 +9,30 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from importlib import metadata
+from itertools import chain
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from ztransport_bench.host import _git, _software
+from ztransport_bench.host import _dependencies, _git, _software
 from ztransport_bench.host.errors import BenchError, HandlerError
-from ztransport_bench.host.processes import Role, scratch_folder
+from ztransport_bench.host.processes import Role, needing_room, scratch_folder
 from ztransport_bench.plan._before import OPTION, Before
-from ztransport_bench.plan._checkout import OWN_PACKAGES, Checkout, imports_current, is_installed
+from ztransport_bench.plan._checkout import (
+    OWN_PACKAGES,
+    Checkout,
+    imports_current,
+    is_extension,
+    is_installed,
+    lacks_extension,
+)
 from ztransport_bench.plan.handler import Handler, _root_of
 from ztransport_bench.plan.workloads import Profile
+from ztransport_bench.run import _untracked
 
 _REMEDY = (
     "If it fails only here: both sides get the same messages, so give each its own storage with "
-    "BENCH_VARIANT. A revision has only the files that Git tracks; for others, name a checkout."
+    "BENCH_VARIANT. A revision has only the files that Git tracks, and the ignored ones that "
+    "your code read; for others, name a checkout that has them."
 )
 
 
@@ -49,10 +59,39 @@ def checked(before: Before, new: Handler, trial: Callable[[Handler], Handler]) -
     if (checkout := _checkout(before, new)) is None:
         return replace(before, handler=_tried(earlier, trial))
     software = _software_of(checkout, before.name) if checkout.python else {}
+    with needing_room(Path(checkout.earlier)):
+        lent = _untracked.lend(new, checkout) if before.commit else []  # never into the user's own
     earlier = _tried(replace(earlier, paths=_paths(new, checkout), _checkout=checkout), trial)
-    if fault := next(_mix_ups(earlier, new, checkout), None):
+    unbuilt = _unbuilt(earlier, new, checkout) if before.commit else ()
+    if fault := next(chain(_mix_ups(earlier, new, checkout), unbuilt), None):
         raise BenchError(f"{OPTION} {before.name}: {fault}")
-    return replace(before, handler=earlier, software=software)
+    files = {
+        "lent_files": lent,
+        "unequal_files": _untracked.unequal(earlier, new, checkout),
+        "changed_dependencies": _changed_dependencies(new, checkout),
+    }
+    return replace(before, handler=earlier, software=software, files=files)
+
+
+def _unbuilt(earlier: Handler, new: Handler, checkout: Checkout) -> Iterator[str]:
+    """Find the modules that only the new side runs compiled, as by Cython or mypyc."""
+    sources = {name for name, file in _files(earlier).items() if not is_extension(file)}
+    for name, file in _files(new).items():
+        if name in sources and is_extension(file) and checkout.is_current(file):
+            yield lacks_extension(file)
+
+
+def _changed_dependencies(new: Handler, checkout: Checkout) -> list[str]:
+    """Name the changed lists of dependencies above the used code, if the sides share libraries."""
+    if checkout.python and not Path(checkout.python).parents[1].samefile(sys.prefix):
+        return []
+    above = {folder for file in _files(new).values() for folder in file.parents}
+    folders = filter(checkout.is_current, {Path.cwd(), *above})
+    files = {
+        file for one in folders for file in _dependencies.changed(checkout.counterpart(one), one)
+    }
+    files -= {*_git.untracked(files, only_ignored=True)}
+    return sorted(os.path.relpath(file, checkout.current) for file in files)
 
 
 def _tried(earlier: Handler, trial: Callable[[Handler], Handler]) -> Handler:

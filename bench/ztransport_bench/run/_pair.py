@@ -123,6 +123,7 @@ def _sides(before: Before, new: Handler, environment: Record) -> dict[str, Recor
         "shared_modules": [] if checkout else _shared(earlier, new),
         "file_systems_differ": current.stat().st_dev != folder.stat().st_dev,
         "warm_up_share": KEPT_WARM_UP_SHARE,
+        **before.files,
     }
     commit = {"commit": before.commit, "commit_is_dirty": False} if before.commit else _head(folder)
     name = "your working tree" if checkout else new.name

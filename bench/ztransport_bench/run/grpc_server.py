@@ -21,6 +21,7 @@ import grpc
 
 import ztransport as zt
 import ztransport.grpc
+from ztransport_bench.host import _opened_files
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.run import _mistakes, _servicer, _start_up, user_code
 
@@ -155,6 +156,8 @@ def main() -> None:
     parser.add_argument("--client-auth", default="none")
     options = parser.parse_args()
     job: Job | None = options.job and pickle.loads(options.job.read_bytes())
+    if options.check and job and job._is_paired:
+        _opened_files.watch()
     run: Callable[..., None] = asyncio.run
     if job and job.handler.loop == "uvloop":
         import uvloop

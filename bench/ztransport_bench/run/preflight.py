@@ -47,7 +47,7 @@ def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
     if checkout := handler._checkout:
         checkout = replace(checkout, failure_file=str(server.failure_file(file)))
     job = server.Job(
-        replace(handler, _checkout=checkout, _modules={}),
+        replace(handler, _checkout=checkout, _modules={}, _inputs={}),
         tuple(samples),
         {key: value.encode() for key, value in work.metadata},
         publishes=work.pattern == "publish",

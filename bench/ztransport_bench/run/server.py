@@ -28,6 +28,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.broker import Broker, open_broker
+from ztransport_bench.host import _opened_files
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.handler import TIMESTAMP_BYTES, Handler
 from ztransport_bench.run import _mistakes, _servicer, _start_up, user_code
@@ -412,6 +413,8 @@ def main() -> None:
     options = parser.parse_args()
     reply = user_code.answering()
     job: Job = pickle.loads(options.job.read_bytes())
+    if options.check and job._is_paired:
+        _opened_files.watch()
     failures = Failures(failure_file(options.job))
     try:
         process = _Process(job, failures, reply)

@@ -11,6 +11,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from ztransport_bench.host import _opened_files
 from ztransport_bench.plan._checkout import INSTALLED
 
 __all__ = ["answering", "described", "digest", "of_servicer"]
@@ -81,7 +82,9 @@ def digest() -> str:
 
 def _facts(*, with_modules: bool) -> dict[str, object]:
     """Return the fields of a `Handler` that say what code this process runs."""
-    return {"code": digest(), "_modules": dict(_modules()) if with_modules else {}}
+    inputs = _opened_files.inputs()  # before hashing opens more
+    modules = dict(_modules()) if with_modules else {}
+    return {"code": digest(), "_modules": modules, "_inputs": inputs}
 
 
 def _modules() -> Iterator[tuple[str, tuple[str, object]]]:
