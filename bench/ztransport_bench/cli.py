@@ -31,6 +31,7 @@ from ztransport_bench.job import Job
 from ztransport_bench.plan import listing, targets
 from ztransport_bench.plan.settings import Settings, budget, read
 from ztransport_bench.report import _pair, compare, details, export, provisional
+from ztransport_bench.report.markdown import grid_text
 from ztransport_bench.run import manifest
 from ztransport_bench.run.hosts import HostLost
 
@@ -381,6 +382,8 @@ def _report(run: record.Run, csv: Path | None, *, verbose: bool, as_json: bool =
         typer.echo(json.dumps({**summary.as_json(), "decision": decided, **change}, indent=1))
     else:
         typer.echo(_pair.answer_of(run, summary))
+        if verbose and (pair := _pair.of(run, summary)):
+            typer.echo(f"\n{grid_text(pair.table(is_verbose=True))}\n\n{_pair.ONE_SIDE}")
         if verbose:
             typer.echo(f"\n{details(summary)}\n")
         typer.echo(f"Page: {page.build(run, summary)}")

@@ -1,14 +1,16 @@
 """The verdict of a run with `--before`, on records with known costs."""
 
+import html
 import json
 import random
 
 import pytest
 
 from tests.support.bench_runs import manifest, window
-from ztransport_bench import cli
+from ztransport_bench import answer, cli, load
 from ztransport_bench.analysis.record import RunDirectory, open_run
 from ztransport_bench.report import compare
+from ztransport_bench.report.page import render
 
 COUNT = 1_000
 
@@ -124,3 +126,32 @@ def test_the_terminal_the_page_and_json_give_one_verdict(tmp_path, capsys):
     assert cli.main(["report", str(tmp_path), "--json"]) == 0
     change = json.loads(capsys.readouterr().out)["change"]
     assert (change["verdict"], change["cpu_percent"]) == ("dearer", pytest.approx(10, abs=1))
+
+
+def test_the_figures_are_those_of_the_load_that_changed_for_the_worst(tmp_path, capsys):
+    compared(tmp_path, {"cpu_us": 110, "full": True}, {"full": True})
+    cli.main(["report", str(tmp_path), "--json"])
+    assert json.loads(capsys.readouterr().out)["change"]["cpu_percent"] == pytest.approx(10, abs=1)
+
+
+def test_a_loss_against_code_that_rejected_the_messages_is_inconclusive_but_fails(tmp_path):
+    found = compared(tmp_path, {}, {"cpu_us": 50, "rejected": COUNT})
+    assert found.verdict.startswith("Inconclusive:")
+    assert "the earlier code rejected or failed 100 % of the messages" in found.verdict
+    assert len(found.regressions) == 1
+    assert "None rejected" not in answer(load(tmp_path)).caption
+
+
+def test_every_doubt_stands_beside_the_verdict_and_no_chart_shows_one_side(tmp_path):
+    old = side(tmp_path / "before", "before", 6, rejected=1)
+    side(tmp_path, "after", 6)
+    runs = load(tmp_path)
+    runs.run.manifest["pair"] |= {"is_identical": True, "lent_files": ["<.env>"]}
+    runs.run.manifest["pair"] |= {"unequal_files": ["a.ini"], "changed_dependencies": ["uv.lock"]}
+    text = answer(runs).recommendation
+    for doubt in ("identical code", "<.env>", "a.ini", "uv.lock", "18 of 18,000 messages before"):
+        assert doubt in text
+    assert compare.of(old, runs.run).verdict.startswith(text)
+    shown = render(runs.run, runs.summary())
+    assert f'<p class="recommendation">{html.escape(text)}</p>' in shown
+    assert "<svg" not in shown

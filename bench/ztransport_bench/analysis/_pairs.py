@@ -21,8 +21,8 @@ BEFORE, AFTER = "before", "after"
 """The sides. `BEFORE` is also the subfolder with the earlier side's record."""
 # The reasons to distrust a result that is not worse.
 BACKGROUND, REFUSALS, UNFINISHED = "background", "refusals", "unfinished"
-EARLIER_BACKGROUND = "earlier background"
-"""The reason to distrust one that is worse."""
+EARLIER_BACKGROUND, EARLIER_REFUSALS = "earlier background", "earlier refusals"
+"""The reasons to distrust one that is worse."""
 BACKGROUND_NOISE = 1.25
 """Background work is judged by a single block, in which equal tasks can differ by this factor."""
 STORAGE_FACTOR, STORAGE_BYTES = 1.1, 32 << 10
@@ -138,6 +138,11 @@ def conclude(runs: tuple[Run, Run], found: Sequence[Change]) -> Conclusion:
     order = _reasons.DEARER, _reasons.CHEAPER, intervals.INCONCLUSIVE, intervals.TIE
     ranked = (Conclusion(cost, one) for wanted in order for cost, one in costs if cost == wanted)
     first = next(ranked, Conclusion(intervals.INCONCLUSIVE, None))
+    if first.change and first.cost != _reasons.CHEAPER:
+        old, new = (_windows(run, first.change.variant) for run in runs)
+        if (shares := _more_refusals(new, old)) and shares[0] - shares[1] > intervals.TIE_SHARE:
+            less_work = _reasons.Reason(EARLIER_REFUSALS, shares)
+            return Conclusion(intervals.INCONCLUSIVE, first.change, less_work)
     doubt = next(_doubts(runs, [*dict.fromkeys(one.variant for one in found)]), None)
     if first.change and first.cost == _reasons.DEARER and _defers_more(*runs, first.change.variant):
         doubt = doubt or _reasons.Reason(EARLIER_BACKGROUND)
@@ -176,14 +181,18 @@ def _doubts(runs: tuple[Run, Run], variants: Sequence[str]) -> Iterator[_reasons
         yield _reasons.Reason(UNFINISHED)
 
 
+def refusals(windows: Sequence[Record]) -> tuple[int, int]:
+    """Count the messages without a result, and all that were offered."""
+    counts = metrics.outcomes(windows)
+    return counts["rejected"] + counts["failed"] + counts["unfinished"], max(1, counts["offered"])
+
+
 def _more_refusals(old: Sequence[Record], new: Sequence[Record]) -> tuple[float, float] | None:
     """Return the new and the old share of messages without a result, if it has risen."""
     shares, variance = [], 0.0
-    for counts in map(metrics.outcomes, (new, old)):
-        offered = max(1, counts["offered"])
-        shares.append(
-            share := (counts["rejected"] + counts["failed"] + counts["unfinished"]) / offered
-        )
+    for refused, offered in map(refusals, (new, old)):
+        share = refused / offered
+        shares.append(share)
         variance += share * (1 - share) / offered
     now, was = shares
     return (now, was) if now > was + REFUSAL_DEVIATIONS * math.sqrt(variance) else None

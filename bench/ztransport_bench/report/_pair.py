@@ -18,6 +18,7 @@ from ztransport_bench.report.answer import Answer, Section
 from ztransport_bench.report.words import Grid
 
 METHOD = "A and B took turns in one run, so B vs A pairs their windows."
+ONE_SIDE = "The tables below are of the new code. The subfolder before has the earlier record."
 VERDICTS = {intervals.TIE: "no measurable change"}
 NAMES = {
     st.CPU: "server CPU time",
@@ -29,6 +30,10 @@ DOUBTS = {
     _pairs.BACKGROUND: "the new code has more background work, not all of it counted",
     _pairs.EARLIER_BACKGROUND: "the earlier code had more background work, not all of it counted",
     _pairs.REFUSALS: "the new code rejects or fails {} of the messages, up from {}",
+    _pairs.EARLIER_REFUSALS: (
+        "the earlier code rejected or failed {} of the messages, and yours {}: send messages that "
+        "both accept"
+    ),
     _pairs.UNFINISHED: "the run is not finished",
 }
 OF_FILES = {
@@ -68,7 +73,18 @@ class Result:
             return f"{text}; {doubt}."
         return f"{text}; try more --blocks." if found.cost == intervals.INCONCLUSIVE else f"{text}."
 
-    def table(self) -> Grid:
+    def paragraph(self) -> str:
+        """State the verdict, and then every reason to doubt it."""
+        old, new = (run.manifest for run in self.runs)
+        return " ".join([self.sentence(), *notes(old, new), *self.refusals()])
+
+    def refusals(self) -> list[str]:
+        """Count each side's messages without a result; empty if neither had any."""
+        old, new = (_pairs.refusals(run.windows) for run in self.runs)
+        text = "Rejected, failed or unfinished: {:,} of {:,} messages before, and {:,} of {:,} now."
+        return [text.format(*old, *new)] if old[0] or new[0] else []
+
+    def table(self, *, is_verbose: bool = False) -> Grid:
         """Tabulate CPU time, latency and throughput."""
         rows = []
         for one in self.changes:
@@ -76,7 +92,7 @@ class Result:
             levels = (
                 f"{words.count(x)}/s" if is_rate else words.duration(x) for x in (one.a, one.b)
             )
-            rows.append([self._name(one), *levels, change(one.ratio)])
+            rows.append([self._name(one), *levels, (change if is_verbose else _cell)(one.ratio)])
         return Grid(["", "before", "now", "change"], rows)
 
     def figures(self) -> dict[str, Any]:
@@ -123,11 +139,14 @@ def answer_of(run: Run, summary: Summary) -> Answer:
     budget = (
         usual.recommendation.removeprefix(rejections).lstrip() if new.get("p99_budget_s") else ""
     )
+    is_only_earlier = found.refusals() and not _pairs.refusals(run.windows)[0]
+    outcomes = [] if is_only_earlier else answer._outcomes(summary, summary.scenes)
     return replace(
         usual,
-        recommendation=f"{rejections} {found.sentence()}".lstrip(),
+        recommendation=f"{rejections} {found.paragraph()}".lstrip(),
         sections=[Section(found.table(), budget)],
-        caption=" ".join([caption, *notes(old, new), *answer._outcomes(summary, summary.scenes)]),
+        caption=" ".join([caption, *outcomes]),
+        sentences=[],
         notes=[*filter(None, [found.runs[0].cut]), *usual.notes],
     )
 
@@ -166,6 +185,11 @@ def change(ratio: Estimate) -> str:
     scale = 10**digits
     low, high = math.floor(low * scale) / scale, math.ceil(high * scale) / scale
     return f"{value:+z,.{digits}f} % ({low:+,.{digits}f} to {high:+,.{digits}f})"
+
+
+def _cell(ratio: Estimate) -> str:
+    is_noise = intervals._is_noise(ratio, intervals.finding(ratio))
+    return intervals.INCONCLUSIVE if is_noise else change(ratio)
 
 
 def _percents(ratio: Estimate) -> Sequence[float]:

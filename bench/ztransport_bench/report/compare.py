@@ -141,8 +141,8 @@ def of(
     found = _regressions.judge((a, b), summaries, threshold, metrics, words.title)
     method, conclusion = found.obstacle or _drift(found.drift), ""
     if _pairs.are_paired(a, b):
-        method = " ".join([_pair.METHOD, *_pair.notes(a.manifest, b.manifest)])
-        conclusion = _pair.between((a, b), summaries).sentence()
+        method = _pair.METHOD
+        conclusion = _pair.between((a, b), summaries).paragraph()
     return RunComparison(
         summaries,
         (_name(a), _name(b)),

@@ -10,6 +10,7 @@ from typing import NamedTuple
 import jinja2
 from matplotlib.figure import Figure
 
+from ztransport_bench.analysis import _pairs
 from ztransport_bench.analysis.decision import Decision, decide
 from ztransport_bench.analysis.record import Record, Run, write_whole
 from ztransport_bench.analysis.statistics import Scene, Summary
@@ -70,7 +71,12 @@ def render(run: Run, summary: Summary) -> str:
     """Render a run's HTML report as a string."""
     found = _pair.answer_of(run, summary)
     tables, evidence = list(found.sections), found.decision._evidence
-    if len(evidence.sweep.rates) > 1 and not found.decision.capacity:
+    # With `--before`, whatever compares variants would show one side as if it were both.
+    if earlier := _pairs.earlier_side(run):
+        drawn = [*_timelines(earlier, "before"), *_timelines(run, "now")]
+    else:
+        drawn = [*_charts(summary, found.decision), *_timelines(run)]
+    if len(evidence.sweep.rates) > 1 and not (found.decision.capacity or earlier):
         tables.append(answer.Section(_capacities.p99_by_rate(evidence)))
     return _filled(
         "page",
@@ -78,10 +84,11 @@ def render(run: Run, summary: Summary) -> str:
         answer=found,
         notes=[*filter(None, [run.cut]), *found.notes],
         uncompared=[text for text in found.sentences if text == _comparison_sentences.UNCOMPARED],
-        charts=[*_charts(summary, found.decision), *_timelines(run)],
+        charts=drawn,
         tables=[answer.Section(part, text) for grid, text in tables for part in _split(grid)],
-        topologies=_topologies(summary),
-        grpc=_grpc(summary),
+        topologies={} if earlier else _topologies(summary),
+        grpc=None if earlier else _grpc(summary),
+        side=_pair.ONE_SIDE if earlier else "",
         sections=[_section(summary, scene) for scene in summary.scenes],
         manifest=summary.manifest,
         reproduce=conditions.command(summary.manifest),
@@ -160,11 +167,13 @@ def _charts(summary: Summary, decision: Decision) -> Iterator[Chart]:
             yield Chart(svg, caption, remarks.get(caption, ""))
 
 
-def _timelines(run: Run) -> Iterator[Chart]:
+def _timelines(run: Run, side: str = "") -> Iterator[Chart]:
     for number, window in enumerate(run.windows):
         if figure := _timeline.chart(window, run.manifest.get("p99_budget_s")):
-            caption = _timeline.caption(window)
-            yield Chart(charts.svg(figure, f"timeline{number}", caption), caption, _timeline.REMARK)
+            caption = ", ".join(filter(None, [_timeline.caption(window), side]))
+            yield Chart(
+                charts.svg(figure, f"timeline{number}{side}", caption), caption, _timeline.REMARK
+            )
 
 
 def _topologies(summary: Summary) -> dict[str, list[Hop]]:
