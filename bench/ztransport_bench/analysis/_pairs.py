@@ -19,6 +19,7 @@ from ztransport_bench.analysis.record import MANIFEST, Record, Run, open_run
 
 BEFORE, AFTER = "before", "after"
 """The sides. `BEFORE` is also the subfolder with the earlier side's record."""
+PROFILE = "profile.pstats"
 # The reasons to distrust a result that is not worse.
 BACKGROUND, REFUSALS, UNFINISHED = "background", "refusals", "unfinished"
 EARLIER_BACKGROUND, EARLIER_REFUSALS = "earlier background", "earlier refusals"

@@ -50,12 +50,13 @@ class ServerLog:
 
     def __init__(self) -> None:
         self.text = ""
+        self.is_final = False
         self._rank = (False, 0)
 
     def collect(self, file: Path, *, has_crashed: bool = False) -> None:
         """Consider the log of a process that has ended, and delete the file."""
         rank = (has_crashed, file.stat().st_size)
-        if rank >= self._rank and (text := tail(file)):
+        if not self.is_final and rank >= self._rank and (text := tail(file)):
             self.text = text
             self._rank = rank
         file.unlink()

@@ -74,9 +74,20 @@ class Result:
         return f"{text}; try more --blocks." if found.cost == intervals.INCONCLUSIVE else f"{text}."
 
     def paragraph(self) -> str:
-        """State the verdict, and then every reason to doubt it."""
+        """State the verdict, every reason to doubt it, and where the time went."""
         old, new = (run.manifest for run in self.runs)
-        return " ".join([self.sentence(), *notes(old, new), *self.refusals()])
+        return " ".join([self.sentence(), *notes(old, new), *self.refusals(), *self._causes()])
+
+    def _causes(self) -> Iterator[str]:
+        if (profile := self.runs[1].manifest["pair"].get("profile")) is None:
+            return
+        if not profile["is_saved"]:
+            yield "There is no profile: a server failed under the profiler, or has its own."
+            return
+        names = ["{name} ({file}:{line})".format_map(one) for one in profile["grown"]]
+        unsure = "The profiles single out none of your functions."
+        yield f"CPU time grew most in {words.listed(names)}." if names else unsure
+        yield "Profiles: {} and {}.".format(*(run.path / _pairs.PROFILE for run in self.runs))
 
     def refusals(self) -> list[str]:
         """Count each side's messages without a result; empty if neither had any."""

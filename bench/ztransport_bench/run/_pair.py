@@ -5,19 +5,24 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
 
 import psutil
 
+from ztransport_bench.analysis import _pairs, _regressions, statistics
+from ztransport_bench.analysis._changes import Change
 from ztransport_bench.analysis._pairs import AFTER, BEFORE
-from ztransport_bench.analysis.record import MANIFEST, WINDOWS, Record, RunDirectory, open_run
+from ztransport_bench.analysis._reasons import DEARER
+from ztransport_bench.analysis.record import MANIFEST, WINDOWS, Record, Run, RunDirectory, open_run
 from ztransport_bench.host import _git
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan._before import Before
 from ztransport_bench.plan._checkout import OWN_PACKAGES, is_installed
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.run import _turns, calibration, manifest
+from ztransport_bench.run import _profiles, _turns, calibration, manifest
 from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.driver import KEPT_WARM_UP_SHARE, Asked
 from ztransport_bench.run.session import Session
@@ -81,6 +86,37 @@ class Pair:
         """Mark the earlier code's record as complete."""
         self.update()
         self.earlier.finish()
+
+    def explain(self, session: Session, tell: Callable[[str], None]) -> None:
+        """Profile both sides if the new one is dearer. A failure leaves the records complete."""
+        if (cpu := self._cpu_if_dearer()) is None:
+            return
+        tell("profiling both sides")
+        spec = replace(self._latest[cpu.variant], rate=self._profiled_rate())
+        files = [side.path / _pairs.PROFILE for side in (self._new, self.earlier)]
+        found: Record = {"is_saved": False, "grown": []}
+        with suppress(BenchError, OSError):
+            found = {"is_saved": True, "grown": _profiles.take(session, spec, cpu, files)}
+        with suppress(BenchError):
+            self._new.update(pair=self._sides[AFTER] | {"profile": found})
+
+    def _cpu_if_dearer(self) -> Change | None:
+        """Return the change in CPU time that goes with the verdict "dearer"; None for another."""
+        old, new = (Run(one.path, one.manifest, one.windows) for one in (self.earlier, self._new))
+        summaries = statistics.summarise(old), statistics.summarise(new)
+        changes = list(_regressions.changes_of((old, new), summaries, lambda _: ""))
+        found = _pairs.conclude((old, new), changes)
+        if found.cost != DEARER or found.change is None:
+            return None
+        wanted = found.change.variant, statistics.CPU
+        return next(
+            (one for one in (found.change, *changes) if (one.variant, one.metric) == wanted), None
+        )
+
+    def _profiled_rate(self) -> float:
+        scenario = self._new.manifest["scenario"]
+        name = self._work.name
+        return float(min([scenario["peaks"][name] / 2, *scenario["sweeps"][name]]))
 
     def _manifest(self) -> Record:
         new = self._new.manifest

@@ -26,7 +26,7 @@ from ztransport_bench.plan.targets import Target
 from ztransport_bench.plan.variants import EDGE, Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.proxies import KINDS, Ports, Tool, relay
-from ztransport_bench.run import edge, preflight, server
+from ztransport_bench.run import _profiled_server, edge, preflight, server
 from ztransport_bench.run.bodies import SAMPLES, SURVEYED, Supply
 from ztransport_bench.run.driver import SUBJECT, Asked, Generator, Result
 from ztransport_bench.run.stack import BACKEND, NETWORK, Endpoint, Site, Stack
@@ -173,6 +173,14 @@ class Agent:
             preflight.raise_failure(self._work.handler, self._job)
         if self._earlier_job and self._work and self._work._before:
             preflight.raise_failure(self._work._before.handler, self._earlier_job)
+
+    def _profile_next_servers(self) -> None:
+        """Stop the user's servers, and make the later ones run under a profiler. Raises OSError."""
+        self._stop_all()
+        for log in self._logs.values():  # They may complain of being slow.
+            log.is_final = True
+        for job in filter(None, (self._job, self._earlier_job)):
+            _profiled_server.marker(job).touch()
 
     def _site_of(self, variant: Variant) -> Site:
         if not (variant._is_before and self._work):

@@ -23,7 +23,7 @@ import ztransport as zt
 import ztransport.grpc
 from ztransport_bench.host import _opened_files
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.run import _mistakes, _servicer, _start_up, user_code
+from ztransport_bench.run import _mistakes, _profiled_server, _servicer, _start_up, user_code
 
 if TYPE_CHECKING:
     from ztransport_bench.run.server import Job
@@ -163,7 +163,10 @@ def main() -> None:
         import uvloop
 
         run = uvloop.run
-    run(_main(options, job, user_code.answering()))
+    reply = user_code.answering()
+    if job:
+        reply = _profiled_server.replying(reply, options.job, job.handler.module)
+    run(_main(options, job, reply))
 
 
 if __name__ == "__main__":

@@ -91,6 +91,8 @@ def run(
         if measuring.pair:  # It goes first, because only an unfinished run can be resumed.
             measuring.pair.finish()
         record.finish()
+        if measuring.pair:
+            measuring.pair.explain(session, tell)
         return record
 
 

@@ -31,7 +31,7 @@ from ztransport.broker import Broker, open_broker
 from ztransport_bench.host import _opened_files
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.handler import TIMESTAMP_BYTES, Handler
-from ztransport_bench.run import _mistakes, _servicer, _start_up, user_code
+from ztransport_bench.run import _mistakes, _profiled_server, _servicer, _start_up, user_code
 from ztransport_bench.run.order_broker import LIMITS
 
 __all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
@@ -415,6 +415,7 @@ def main() -> None:
     job: Job = pickle.loads(options.job.read_bytes())
     if options.check and job._is_paired:
         _opened_files.watch()
+    reply = _profiled_server.replying(reply, options.job, job.handler.module)
     failures = Failures(failure_file(options.job))
     try:
         process = _Process(job, failures, reply)

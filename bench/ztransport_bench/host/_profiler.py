@@ -1,0 +1,172 @@
+"""A deterministic profiler of the CPU time of all threads, which writes the format of `pstats`.
+
+cProfile does not fit a server that is not ours. Since Python 3.12 it mixes all threads' calls on
+one stack, and makes a second profiler raise. Its output also cannot say on whose behalf a library
+worked. Here every moment is charged to an *owner*: the innermost function of the user.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from types import CodeType, FrameType
+from typing import Any
+
+Key = tuple[str, int, str]
+"""A function as `pstats` names it: file, line and name."""
+OUTSIDE: Key = ("~", 0, "<event loop or thread>")
+ANONYMOUS = re.compile(r"(\.<\w+>)+$")
+"""What a lambda or comprehension adds to the qualified name of its function."""
+
+
+@dataclass(slots=True)
+class _Edge:
+    """The calls from one function to another. A primitive call is one that is not recursive."""
+
+    calls: int = 0
+    primitive_calls: int = 0
+    own_s: float = 0.0
+    total_s: float = 0.0
+
+
+@dataclass(slots=True)
+class _Call:
+    key: Key
+    owner: str
+    edge: _Edge
+    begun_s: float
+    caller: _Call | None
+
+
+class Profiler:
+    """Profiles the threads that start after its creation, and the one that calls `attach`."""
+
+    def __init__(self, is_own: Callable[[str, Path], bool]) -> None:
+        self._is_own = is_own
+        self._threads: list[_Thread] = []
+        self._known: dict[int, tuple[Key, str, CodeType]] = {}
+        self.places: dict[str, Key] = {}
+        """Where each owner is defined."""
+        threading.setprofile(self._begin_thread)
+        os.register_at_fork(after_in_child=lambda: sys.setprofile(None))
+
+    def attach(self) -> None:
+        """Profile the calling thread, unless the program has a profiler of its own there."""
+        if sys.getprofile() is None:
+            self._begin_thread()
+
+    def _begin_thread(self, *event: Any) -> None:
+        thread = _Thread(self._identify)
+        self._threads.append(thread)
+        if event:
+            thread.note(*event)
+        sys.setprofile(thread.note)
+
+    def _identify(self, frame: FrameType) -> tuple[Key, str, CodeType]:
+        """Return a frame's function, and its name as an owner, which is empty for a library's."""
+        code = frame.f_code
+        if known := self._known.get(id(code)):
+            return known
+        file = code.co_filename.removeprefix(f"{Path.cwd()}/")
+        module = str(frame.f_globals.get("__name__"))
+        owner = ""
+        if not file.startswith("<") and self._is_own(module, Path(file).resolve()):
+            place = file, code.co_firstlineno, ANONYMOUS.sub("", code.co_qualname)
+            owner = f"{module}:{place[2]}"
+            self.places[owner] = min(place, self.places.get(owner, place))
+        # The code object is kept, so that no other gets its id.
+        self._known[id(code)] = (file, code.co_firstlineno, code.co_name), owner, code
+        return self._known[id(code)]
+
+    def clear(self) -> None:
+        """Forget the calls so far."""
+        for thread in self._threads:
+            for edge in list(thread.edges.values()):
+                edge.calls = edge.primitive_calls = 0
+                edge.own_s = edge.total_s = 0.0
+
+    def take_seconds(self) -> dict[str, float]:
+        """Return each owner's CPU time since the last call."""
+        total = defaultdict[str, float](float)
+        for thread in self._threads:
+            seconds = thread.owned_s
+            thread.owned_s = defaultdict(float)
+            for owner, own_s in seconds.copy().items():
+                total[owner] += own_s
+        total.pop("", None)
+        return total
+
+    def stats(self) -> dict[Key, tuple[Any, ...]]:
+        """Return the dictionary that `pstats.Stats` loads from a file."""
+        callers = defaultdict[Key, dict[Key, tuple[float, ...]]](dict)
+        for thread in self._threads:
+            for (caller, key), edge in thread.edges.copy().items():
+                if edge.own_s:
+                    figures = edge.calls, edge.primitive_calls, edge.own_s, edge.total_s
+                    callers[key][caller] = _added(figures, callers[key].get(caller, (0,) * 4))
+        stats = {}
+        for key, edges in callers.items():
+            calls, primitive_calls, own_s, total_s = _added(*edges.values())
+            known = {caller: figures for caller, figures in edges.items() if caller in callers}
+            # A thread's main loop has not returned, so it has no total.
+            stats[key] = primitive_calls, calls, own_s, max(own_s, total_s), known
+        return stats
+
+
+def _added(*rows: tuple[float, ...]) -> tuple[float, ...]:
+    return tuple(map(sum, zip(*rows, strict=True)))
+
+
+class _Thread:
+    """The calls of one thread. They are found by their frames, since greenlets switch stacks."""
+
+    def __init__(self, identify: Callable[[FrameType], tuple[Key, str, CodeType]]) -> None:
+        self.edges = defaultdict[tuple[Key, Key], _Edge](_Edge)
+        self.owned_s = defaultdict[str, float](float)
+        self._identify = identify
+        self._depths = Counter[Key]()
+        self._calls: dict[int, _Call] = {}
+        """The running call of each frame: its own, or that of a built-in function."""
+        self._current = self._outside = _Call(OUTSIDE, "", _Edge(), 0.0, None)
+        self._clock_s = 0.0
+        """The thread's CPU time without the profiler's."""
+        self._resumed_s = time.thread_time()
+
+    def note(self, frame: FrameType, event: str, function: Any) -> None:
+        spent_s = time.thread_time() - self._resumed_s
+        self._clock_s += spent_s
+        self._current.edge.own_s += spent_s
+        self.owned_s[self._current.owner] += spent_s
+        if event == "call":
+            key, owner, _ = self._identify(frame)
+            self._calls[id(frame)] = self._enter(key, owner, frame.f_back)
+        elif event == "c_call":
+            key = "~", 0, f"<{function.__qualname__}>"
+            self._calls[id(frame)] = self._enter(key, "", frame)
+        else:
+            self._leave(self._calls.pop(id(frame), self._outside))
+            if event != "return":
+                self._calls[id(frame)] = self._current
+        self._resumed_s = time.thread_time()
+
+    def _enter(self, key: Key, owner: str, calling_frame: FrameType | None) -> _Call:
+        caller = self._calls.get(id(calling_frame), self._outside)
+        edge = self.edges[caller.key, key]
+        edge.calls += 1
+        edge.primitive_calls += not self._depths[key]
+        self._depths[key] += 1
+        self._current = _Call(key, owner or caller.owner, edge, self._clock_s, caller)
+        return self._current
+
+    def _leave(self, call: _Call) -> None:
+        self._depths[call.key] -= 1
+        if not self._depths[call.key]:
+            call.edge.total_s += self._clock_s - call.begun_s
+        self._current = call.caller or self._outside

@@ -1,0 +1,83 @@
+"""Profiles both sides of a finished run with `--before`, to find out where the time went."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from ztransport_bench.analysis import _growth, validity
+from ztransport_bench.analysis._changes import Change
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import Role
+from ztransport_bench.run import _turns
+from ztransport_bench.run._profiled_server import CLEAR, SAVE, TAKE
+from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked, Measured
+from ztransport_bench.run.session import Session
+
+ROUNDS, WINDOW_S, SENDS_MIN, SECONDS_MAX = 30, 0.08, 3, 20.0
+PROBE_CALLS, PROBE_S = 50, 0.5
+BUSY_SHARE = 0.5
+"""The profiler slows a server severalfold, so the rate is lowered to this share of its core."""
+
+
+def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> list[Record]:
+    """Save the new and the earlier code's profile, and return the functions that explain `cpu`.
+
+    Both sides get the same messages at one rate, in turns. Raises BenchError.
+    """
+    session.hosts.broker._profile_next_servers()
+    session.restart(session.generation + 1)
+    spec = _lightened(session, spec)
+    _loaded(session, spec)
+    servers = [_server(session, _turns.of_side(spec, is_before=side)) for side in (False, True)]
+    _command(servers, CLEAR)
+    rounds: list[_growth.Round] = []
+    count = 0.0
+    end = time.monotonic() + SECONDS_MAX
+    while len(rounds) < ROUNDS and time.monotonic() < end:
+        new, _ = _loaded(session, replace(spec, round=len(rounds)))
+        count += new.said["sent"] * (1 + KEPT_WARM_UP_SHARE)
+        rounds.append([reply["seconds"] for reply in _command(servers, TAKE)])
+    places = _command(servers, TAKE)[0]["places"]
+    for server, file in zip(servers, files, strict=True):
+        _command([server], SAVE, str(file.resolve()))
+        if not file.exists():
+            raise BenchError("the server has a profiler of its own")
+    names = _growth.grown(rounds, count, cpu.a, cpu.b)
+    return [dict(zip(("file", "line", "name"), places[name], strict=True)) for name in names]
+
+
+def _lightened(session: Session, spec: Asked) -> Asked:
+    """Return a short window at a rate that both sides carry under the profiler."""
+    single = replace(spec.work, connections=1, publishers=1, window=1)
+    probe = Asked(spec.variant, single, None, PROBE_S, WINDOW_S, calls_max=PROBE_CALLS)
+    sides = (one.spent.cpu_us_per(one.said["sent"]) for one in _loaded(session, probe))
+    most = BUSY_SHARE * 1e6 / max(cpu_us["broker"] or 1.0 for cpu_us in sides)
+    rate = min(spec.rate or most, most)
+    seconds = max(WINDOW_S, SENDS_MIN / rate)
+    return replace(spec, rate=rate, seconds=seconds, in_flight_max=IN_FLIGHT_MAX)
+
+
+def _loaded(session: Session, spec: Asked) -> list[Measured]:
+    outcomes = _turns.measured(session, spec, earlier_first=spec.round % 2 == 1)
+    sides = [one.measured for one in outcomes if one.measured and not one.mishaps]
+    if len(sides) < 2 or any(validity.UNFINISHED & one.said["errors"].keys() for one in sides):
+        raise BenchError("a server failed under the profiler")
+    return sides
+
+
+def _server(session: Session, spec: Asked) -> Role:
+    programs = session.stack(spec.variant).programs
+    server = programs["backend" if spec.work.via == "gateway" else "broker"]
+    assert isinstance(server, Role)  # only proxies are not
+    return server
+
+
+def _command(servers: Sequence[Role], *words: str) -> list[Record]:
+    replies = [server.ask(words) for server in servers]
+    if not all("seconds" in reply for reply in replies):
+        raise BenchError("a server failed under the profiler")
+    return replies
