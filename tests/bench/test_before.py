@@ -389,5 +389,6 @@ def test_the_guides_workflow_fails_for_a_dearer_handler(tmp_path, monkeypatch):
     command = [sys.executable, "-m", "ztransport", "bench"]
     subprocess.run([*command, *first, *short, "--blocks=1"], check=True)
     git("commit", "-am", "second")
+    git(*re.search("run: git (.*)", page)[1].split())
     subprocess.run([*command, *run, *short, "--blocks=4"], check=True)
     assert cli.main(compare) == 1
