@@ -197,3 +197,17 @@ def test_an_emulated_round_trip_adds_latency_and_its_relays_cpu_is_not_counted()
         "generator",
         "broker",
     }
+
+
+def test_a_variant_shares_its_clusters_broker_until_that_fails():
+    direct = variants.VARIANTS["mtls"]
+    cluster = dataclasses.replace(direct, is_cluster=True)
+    spec = Asked(direct, WORK, None, WINDOW_S, 0.0)
+    with Session([cluster, direct], {"broker"}) as opened:
+        opened.begin(0)
+        assert opened.hops.keys() == {direct.key, cluster.key}
+        (pid,) = opened.stack(direct).pids_of("broker")["broker"]
+        assert opened.stack(cluster).pids_of("gateway")["broker"] == [pid]
+        os.kill(pid, signal.SIGKILL)
+        assert opened.measure(spec).mishaps
+        assert opened.measure(spec).measured.spent.cpu_s["broker"] > 0

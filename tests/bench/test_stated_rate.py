@@ -206,11 +206,17 @@ def brief_run():
     return run
 
 
-def test_a_brief_run_has_a_row_for_delivery_and_a_pointer_to_grpc():
+def test_delivery_has_a_row_only_if_the_user_chose_the_workloads():
+    run = brief_run()
+    assert "delivery" not in text_of(run).lower()
+    run.manifest["scenario"]["shown"] = []
+    assert "publish to delivery, µs 400 +" in text_of(run)
+
+
+def test_a_brief_run_fits_the_terminal_and_has_a_pointer_to_grpc():
     lines = str(answer.of(statistics.summarise(brief_run()))).splitlines()
     assert max(map(len, lines)) <= 80
     text = " ".join(" ".join(lines).split())
-    assert "publish to delivery, µs 400 +" in text
     assert "ztransport bench run --pattern grpc" in text
     assert "..." not in text
 

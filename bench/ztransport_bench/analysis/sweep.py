@@ -20,7 +20,7 @@ CLUSTER_ECHO, CLUSTER_JSON, CLUSTER_LARGE = "cluster-echo", "cluster-json", "clu
 CLUSTER_PUBLISH, _CLUSTER_DEEP = "cluster-publish", "cluster-echo-x1024"
 MAIN_WORKLOADS = ("request-128", "request-128-x64")
 BRIEF = "brief"
-"""The profile of `make bench`, which measures only what the summary shows."""
+"""The profile of `make bench`."""
 COLUMNS_MAX = 4
 
 

@@ -158,8 +158,10 @@ def _title(sweep: Sweep) -> str:
 
 
 def _delivery(summary: Summary, main: Sweep) -> Scene | None:
-    """Return the results for the row that a run of several workloads has for publishing."""
-    return None if main.workload == CLUSTER_PUBLISH else sweep_of(summary, CLUSTER_PUBLISH).stated
+    """Return the results for a row on publishing. A default run measures it too briefly for one."""
+    if main.workload == CLUSTER_PUBLISH or summary.manifest["scenario"].get("shown"):
+        return None
+    return sweep_of(summary, CLUSTER_PUBLISH).stated
 
 
 def _of_workloads(summary: Summary, sweep: Sweep, advice: str) -> list[Section]:

@@ -60,11 +60,12 @@ class Pacing:
         if profile.custom and profile.custom.handler:  # Slow start-ups overlap at best.
             self._start_s += profile.custom.handler.start_s
         self._restart_s = self._start_s
-        planned_s = [sum(map(self._expected_s, places)) for places in blocks]
-        self._planned_s = self._left_s = sum(planned_s)
+        self._planned_s = self._left_s = sum(map(self._expected_s, chain(*blocks)))
         self._planned_at = clock()
         # If calibration finds slow windows, the run still gets time for the blocks of a verdict.
-        needed = clock() + sum(planned_s[:BLOCKS_MIN])
+        first = chain(*blocks[:BLOCKS_MIN])
+        kept = (one for one in first if not (one.round and profile.has_time_limit))
+        needed = clock() + sum(map(self._expected_s, kept))
         self._end = max(started + profile.seconds_expected, needed) + profile.spare_s
         usual_s = SEARCH_BLOCK_S * len(profile.workloads) * len(blocks)
         self._search_end = started + CALIBRATION_S + max(usual_s, SEARCH_FACTOR * self._left_s)

@@ -22,7 +22,7 @@ from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import placement, spare_core
 from ztransport_bench.host.processes import LOOPBACK, needing_room, scratch_folder
 from ztransport_bench.plan.payloads import Bodies
-from ztransport_bench.plan.targets import Target
+from ztransport_bench.plan.targets import GRPC, Target
 from ztransport_bench.plan.variants import EDGE, Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.proxies import KINDS, Ports, Tool, relay
@@ -210,6 +210,16 @@ class Agent:
         except BenchError:
             self.raise_handler_failure()
             raise
+
+    def _share_broker(self, variant: Variant) -> Endpoint | None:
+        """Give a variant the broker of its own cluster, if that runs, to save starting another."""
+        cluster = self.stacks.get(replace(variant, is_cluster=True).key)
+        if variant.protocol == GRPC or cluster is None or cluster.ended:
+            return None
+        stack = self._stack(variant)
+        stack.programs["broker"] = cluster.programs[BACKEND]
+        stack.pids["broker"] = cluster.pids[BACKEND]
+        return cluster._listeners[BACKEND]
 
     def launch_broker(self, variant: Variant, role: str, *, public: bool) -> None:
         """Begin a broker's start-up, for which `start_server` then waits."""

@@ -52,6 +52,7 @@ class Series:
     """The numbers of the blocks (repetitions) that measure this workload and load; None for all."""
     first_round: int = 0
     """The rounds before this one belong to an earlier series of the same workload and load."""
+    _reference_every: int = REFERENCE_EVERY
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +96,7 @@ def _rounds(
     for number in range(series.first_round, series.rounds):
         has_reference = (
             load == CLOSED or series.variants is not None
-        ) and number % REFERENCE_EVERY == 0
+        ) and number % series._reference_every == 0
         names = [*variants, REFERENCE.name] if has_reference else variants
         names = [one for one in names if series.variants is None or one in series.variants]
         for name in rng.sample(names, len(names)):

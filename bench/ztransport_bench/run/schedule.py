@@ -63,9 +63,12 @@ class Schedule:
         """
         profile, least = self._profile, self._calibrations[name].least_rate
         names = {*self._variants[name], *[variants.REFERENCE.name] * profile._has_reference}
+        every = blocks.REFERENCE_EVERY * (2 if profile.lead else 1)  # The answer comes first.
 
         def series(rate: float | None, first_round: int = 0) -> Series:
-            return Series(name, rate, self._windows(name, rate)[1], names, [block], first_round)
+            return Series(
+                name, rate, self._windows(name, rate)[1], names, [block], first_round, every
+            )
 
         rates = self._sweeps.get(name, ()) if block in profile.open_blocks_of(name) else ()
         early = [rate for rate in rates if rate in (profile.rates or rates) and rate < least][:1]

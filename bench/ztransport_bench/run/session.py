@@ -85,7 +85,7 @@ class Session:
         self._idle_since: dict[str, cpu.Reading] = {}
         """The clocks of the user's server at the end of its latest window, by `Variant.key`."""
         self._running = set[str]()
-        """Each `Variant.group` and open-loop reference that was started since the last restart."""
+        """Each open-loop reference that was started since the last restart."""
 
     def __enter__(self) -> Self:
         # A gateway verifies its broker by the address that it dials.
@@ -129,7 +129,16 @@ class Session:
         when none is left.
         """
         self._reset(generation)
-        own = self._with_earlier([one for one in self.variants if one.target is None])
+        self._start_verified(self._own(is_cluster=True))
+        clusters = self._own(is_cluster=True)
+        for variant in clusters:  # the taps must not be in the measured path
+            self._stop(variant)
+        self._start_all([*self._references, *clusters])
+        self._start_verified(self._own(is_cluster=False))
+        if clusters and self.round_trip_us is None:
+            self._time_round_trip(self.variants[0], "gateway")
+
+    def _start_verified(self, own: list[Variant]) -> None:
         failures = self._start_together(own, lambda one: self._start(one, tapped=one.is_cluster))
         for variant in own:
             try:
@@ -145,27 +154,16 @@ class Session:
                 self._stop(variant)
                 self.variants.remove(variant)
                 self.skipped[variant.key] = str(error)
-        self._running = {one.group for one in own if not one.is_cluster}
-        if clusters := [one for one in own if one.is_cluster]:
-            for variant in clusters:  # the taps must not be in the measured path
-                self._stop(variant)
-            if self.variants and all(one.is_cluster for one in self.variants):
-                self._start_group(clusters[0].group)
-                self._time_round_trip(self.variants[0], "gateway")
 
     def restart(self, generation: int) -> None:
-        """Stop all processes and start new ones. Raises BenchError if one fails.
-
-        The variants of a further group start only when it is first measured, as not every
-        repetition includes it.
-        """
+        """Stop all processes and start new ones. Raises BenchError if one fails."""
         self._reset(generation)
-        self._start_group(self.variants[0].group)
+        self._start_all([*self._references, *self._own(is_cluster=True)])
+        self._start_all(self._own(is_cluster=False))
 
     def isolate(self, variant: Variant) -> None:
         """Stop all processes, and start only those of one variant."""
         self._reset(self.generation)
-        self._running.add(variant.group)
         self._begin_slow_start([variant])
         self._start(variant)
 
@@ -180,14 +178,13 @@ class Session:
         used = (cpu.spent(begin, end).cpu_s["broker"] or 0 for begin, end in pairs if begin and end)
         return sum(used) > BACKLOG_CORES * BACKLOG_S
 
-    def _start_group(self, group: str) -> None:
-        self._running.add(group)
-        own = [one for one in self.variants if one.group == group and one.target is None]
-        for error in self._start_together(self._with_earlier(own), self._start).values():
+    def _start_all(self, variants: list[Variant]) -> None:
+        for error in self._start_together(variants, self._start).values():
             raise error
 
-    def _with_earlier(self, variants: list[Variant]) -> list[Variant]:
-        """Add the servers of `--before`. The sides take turns to start first."""
+    def _own(self, *, is_cluster: bool) -> list[Variant]:
+        """List variants to start, with those of `--before`. The sides take turns to be first."""
+        variants = [one for one in self.variants if not one.target and one.is_cluster == is_cluster]
         if not self._is_paired:
             return variants
         earlier = [replace(one, _is_before=True) for one in variants]
@@ -197,13 +194,14 @@ class Session:
         self, variants: list[Variant], start: Callable[[Variant], None]
     ) -> dict[Variant, BenchError]:
         """Start variants, and return the errors of those that failed."""
-        self._begin_slow_start(variants)
+        self._begin_slow_start([one for one in variants if not one._is_reference])
         if not self.hosts.is_local or (self._work and self._work.handler):
             return _started(variants, start)
         # Python's imports take much of a repetition's time, so half of the servers start up in
         # parallel on the load generator's core, which is idle. That half is chosen at random to
         # avoid bias, because a process keeps the memory that it allocated on its first core.
         own = random.Random(self.generation).sample(variants, len(variants))
+        own.sort(key=lambda one: one.group)  # Both halves then have the same work.
         for variant in own[::2]:
             self.hosts.broker.boot_aside(variant)
         with ThreadPoolExecutor(1) as thread:
@@ -213,7 +211,7 @@ class Session:
     def _begin_slow_start(self, variants: list[Variant]) -> None:
         """Announce a slow start-up of the user's code, and let a servicer's overlap."""
         work = self._work
-        if not (work and work.handler) or work.handler.start_s < _start_up.SLOW_S:
+        if not (variants and work and work.handler) or work.handler.start_s < _start_up.SLOW_S:
             return
         name, seconds = work.handler.name, work.handler.start_s
         self._tell(f"waiting for the start-up of {name}, which took {seconds:.0f} s in the trial")
@@ -234,8 +232,6 @@ class Session:
         for agent in self.hosts.all:
             agent.reset()
         self.start_generators()
-        for variant in self._references:
-            self._start(variant)
 
     def start_generators(self) -> None:
         """Start the load generators, in place of earlier ones and their open connections."""
@@ -282,7 +278,8 @@ class Session:
         broker, gateway = self.hosts.broker, self.hosts.gateway
         public = self._is_public(variant, entry)
         if entry == "broker":
-            return broker.start_server(variant, entry, None, public=public)
+            shared = self.hosts.is_local and broker._share_broker(variant)
+            return shared or broker.start_server(variant, entry, None, public=public)
         behind = self._start_backend(variant, tapped=tapped)
         return gateway.start_server(variant, entry, behind, public=public)
 
@@ -412,8 +409,6 @@ class Session:
 
         Raises HandlerError, HostLost, or BenchError when something cannot be restarted.
         """
-        if spec.variant.group not in self._running and spec.variant != REFERENCE:
-            self._start_group(spec.variant.group)
         if spec.variant._is_reference and spec.rate and spec.variant.key not in self._running:
             self._running.add(spec.variant.key)
             self._start(spec.variant)

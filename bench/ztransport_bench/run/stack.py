@@ -98,6 +98,7 @@ class Stack:
     """The servers without the user's code, which need no graceful shutdown."""
     _launched: dict[str, Role] = field(default_factory=dict)
     """The servers that are starting up, by role."""
+    _listeners: dict[str, Endpoint] = field(default_factory=dict)
     _servicer: Role | None = None
     _cleanup: ExitStack = field(default_factory=ExitStack)
     _log: ServerLog = field(default_factory=ServerLog)
@@ -187,7 +188,8 @@ class Stack:
         if self.boots_aside:
             environment.pin(program.pid, core)
         self.programs[role], self.pids[role] = program, program.pids
-        return Endpoint(host, port_of(status["address"]))
+        self._listeners[role] = Endpoint(host, port_of(status["address"]))
+        return self._listeners[role]
 
     def _module(self, site: Site, broker: Endpoint | None) -> list[str]:
         limits = [f"--{name.replace('_', '-')}={one}" for name, one in server.LIMITS.items()]
