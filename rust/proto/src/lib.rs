@@ -53,7 +53,7 @@
 // The modules form layers. Each may import only those before it in this list:
 //
 //   time, limits, fault, error, metadata, payload, event, buffer, frame, table, flow_control,
-//   overhead, deadlines, hello, request, subjects, stream, spares, assembly, lanes, output,
+//   overhead, deadlines, hello, request, subjects, stream, spares, assembly, send_queues, output,
 //   liveness, statistics, connection and zeebe (the files of each add methods to one type),
 //   external, protocol
 //
@@ -69,7 +69,6 @@ pub mod fault;
 pub mod flow_control;
 pub mod frame;
 pub mod hello;
-mod lanes;
 pub mod limits;
 mod liveness;
 pub mod metadata;
@@ -78,6 +77,7 @@ pub mod overhead;
 mod payload;
 pub mod protocol;
 mod request;
+mod send_queues;
 pub mod spares;
 pub mod statistics;
 mod stream;

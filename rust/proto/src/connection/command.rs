@@ -8,10 +8,10 @@ use crate::event::{Body, SendError};
 use crate::fault::{FaultCode, Retry};
 use crate::flow_control::Flow;
 use crate::frame::{Header, Kind, LAST, METADATA};
-use crate::lanes::{Item, message_fields};
 use crate::limits::FRAGMENT_BYTES_MAX;
 use crate::metadata;
 use crate::request::Status;
+use crate::send_queues::{Item, message_fields};
 
 impl Connection {
     /// Validates a new request, one-way message or stream opening against the connection's state

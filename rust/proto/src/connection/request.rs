@@ -5,9 +5,9 @@ use crate::assembly::Key;
 use crate::event::{Body, Caller, SendError};
 use crate::flow_control::{Bounds, Held, Limit, NO_CALLER, Shares};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
-use crate::lanes::{Item, fragment_bytes, message_fields};
 use crate::limits::{FRAGMENT_BYTES_MAX, OUTPUT_POLL_BYTES_MAX, REQUEST_OUTPUT_FACTOR};
 use crate::metadata::pairs;
+use crate::send_queues::{Item, fragment_bytes, message_fields};
 use crate::time::Time;
 
 impl Connection {

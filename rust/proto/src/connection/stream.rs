@@ -12,9 +12,9 @@ use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Flow, Limit, cost};
 use crate::frame::{Header, Kind, LAST, METADATA, REFUSED, read_reason, reason_body};
 use crate::hello::STREAM_REFUSAL;
-use crate::lanes::message_fields;
 use crate::limits::FRAGMENT_BYTES_MAX;
 use crate::request::Admission;
+use crate::send_queues::message_fields;
 use crate::time::Time;
 
 impl Connection {
