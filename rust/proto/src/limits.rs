@@ -84,7 +84,7 @@ pub const OVERHEAD_BURST_MIN: u32 = 1_000;
 /// of frames that carry no message, such as PING.
 pub const OVERHEAD_PER_SECOND_MIN: u32 = 100;
 /// The maximum number of fragmented messages that a sender has in progress at once.
-pub const LANES_STARTED_MAX: usize = 16;
+pub const SEND_QUEUES_STARTED_MAX: usize = 16;
 /// The maximum number of requests delivered to the application in one batch.
 ///
 /// Requests are held back while the peer does not read its replies, but that shows only once those

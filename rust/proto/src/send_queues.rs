@@ -1,8 +1,8 @@
-//! Send queues ("lanes") for fragmented messages, and for the messages that must follow them.
+//! Send queues for fragmented messages, and for the messages that must follow them.
 //!
 //! A large message is sent one fragment at a time, interleaved with other traffic, so that it does
 //! not block the connection (W-19). Messages of one subject or stream must stay in order, so while
-//! its lane exists, even small messages queue there.
+//! its queue exists, even small messages wait there.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -11,9 +11,11 @@ use bytes::Bytes;
 use crate::assembly::Key;
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
 use crate::hello::Hello;
-use crate::limits::{FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_SENT, HEADER_BYTES, LANES_STARTED_MAX};
+use crate::limits::{
+    FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_SENT, HEADER_BYTES, SEND_QUEUES_STARTED_MAX,
+};
 
-/// An outgoing message in the send queue ("lane") of its request, reply, subject or stream.
+/// An outgoing message in the send queue of its request, reply, subject or stream.
 #[derive(Debug)]
 pub(crate) struct Item {
     /// The type, subject and id of the message's frames. The flags are set for each fragment.
@@ -131,18 +133,18 @@ pub(crate) struct Fragment {
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct SendQueue {
     items: VecDeque<Item>,
     /// Whether the first message in this queue has begun to be sent in fragments, and so counts
     /// against the limit on fragmented messages in progress.
     started: bool,
 }
 
-/// One send queue ("lane") for each subject, request, reply and stream that has a fragmented
+/// One send queue for each subject, request, reply and stream that has a fragmented
 /// message pending. The queues are served round-robin, one fragment at a time.
 #[derive(Debug)]
-pub(crate) struct Lanes {
-    lanes: HashMap<Key, Lane>,
+pub(crate) struct SendQueues {
+    queues: HashMap<Key, SendQueue>,
     /// The keys of the send queues that may send their next frame, in round-robin order.
     order: VecDeque<Key>,
     /// The keys of the send queues whose next message needs fragments and may not start yet,
@@ -156,10 +158,10 @@ pub(crate) struct Lanes {
     reply_bytes_max: u64,
 }
 
-impl Default for Lanes {
+impl Default for SendQueues {
     fn default() -> Self {
         Self {
-            lanes: HashMap::new(),
+            queues: HashMap::new(),
             order: VecDeque::new(),
             waiting: VecDeque::new(),
             bytes: 0,
@@ -171,7 +173,7 @@ impl Default for Lanes {
     }
 }
 
-impl Lanes {
+impl SendQueues {
     /// Sets the peer's limit on the total length of fragmented replies in progress.
     pub(crate) fn set_reply_bytes_max(&mut self, bytes: u64) {
         self.reply_bytes_max = bytes;
@@ -194,26 +196,26 @@ impl Lanes {
     #[inline]
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
-        self.lanes.is_empty()
+        self.queues.is_empty()
     }
 
     /// Whether the request, reply, subject or stream `key` has queued messages.
     #[inline]
     #[must_use]
     pub(crate) fn contains(&self, key: Key) -> bool {
-        self.bytes > 0 && self.lanes.contains_key(&key)
+        self.bytes > 0 && self.queues.contains_key(&key)
     }
 
     /// Whether a fragmented request may start now: no other fragmented message is waiting to start,
     /// and fewer than the maximum are in progress.
     #[must_use]
     pub(crate) fn can_start(&self) -> bool {
-        self.waiting.is_empty() && self.started < LANES_STARTED_MAX
+        self.waiting.is_empty() && self.started < SEND_QUEUES_STARTED_MAX
     }
 
     fn may_start(&self, first: Option<&Item>) -> bool {
         let cost = first.map_or(0, Item::reply_cost);
-        self.started < LANES_STARTED_MAX && self.reply_bytes + cost <= self.reply_bytes_max
+        self.started < SEND_QUEUES_STARTED_MAX && self.reply_bytes + cost <= self.reply_bytes_max
     }
 
     /// Appends a message to the send queue of `key`. If the message's first fragment is already
@@ -221,17 +223,17 @@ impl Lanes {
     pub(crate) fn push(&mut self, key: Key, item: Item) {
         self.bytes += item.cost();
         let begun = item.sent > 0;
-        let lane = self.lanes.entry(key).or_default();
-        lane.items.push_back(item);
+        let queue = self.queues.entry(key).or_default();
+        queue.items.push_back(item);
         if begun {
             self.start(key);
-        } else if lane.items.len() == 1 {
+        } else if queue.items.len() == 1 {
             self.enqueue(key);
         }
     }
 
     fn enqueue(&mut self, key: Key) {
-        let first = self.lanes.get(&key).and_then(|lane| lane.items.front());
+        let first = self.queues.get(&key).and_then(|queue| queue.items.front());
         if first.is_some_and(Item::has_fragments) {
             self.waiting.push_back(key);
         } else {
@@ -240,18 +242,18 @@ impl Lanes {
     }
 
     fn start(&mut self, key: Key) {
-        let Some(lane) = self.lanes.get_mut(&key) else {
+        let Some(queue) = self.queues.get_mut(&key) else {
             return;
         };
-        lane.started = true;
+        queue.started = true;
         self.started += 1;
-        self.reply_bytes += lane.items.front().map_or(0, Item::reply_cost);
+        self.reply_bytes += queue.items.front().map_or(0, Item::reply_cost);
         self.order.push_back(key);
     }
 
     fn start_waiting(&mut self) {
         while let Some(&key) = self.waiting.front() {
-            let first = self.lanes.get(&key).and_then(|lane| lane.items.front());
+            let first = self.queues.get(&key).and_then(|queue| queue.items.front());
             if !self.may_start(first) {
                 break;
             }
@@ -264,7 +266,7 @@ impl Lanes {
     pub(crate) fn next_frame(&mut self) -> Option<Fragment> {
         self.start_waiting();
         let key = self.order.pop_front()?;
-        let item = self.lanes.get_mut(&key)?.items.front_mut()?;
+        let item = self.queues.get_mut(&key)?.items.front_mut()?;
         let before = item.cost();
         let fragment = item.next();
         self.bytes -= before - item.cost();
@@ -280,7 +282,7 @@ impl Lanes {
     /// metadata.
     pub(crate) fn turn_of(&self, is_wanted: impl Fn(u64, &[u8]) -> bool) -> Option<usize> {
         self.order.iter().position(|key| {
-            let item = self.lanes.get(key).and_then(|lane| lane.items.front());
+            let item = self.queues.get(key).and_then(|queue| queue.items.front());
             matches!((key, item), (Key::Request(id), Some(item)) if is_wanted(*id, &item.metadata))
         })
     }
@@ -293,18 +295,18 @@ impl Lanes {
     }
 
     fn end_item(&mut self, key: Key) {
-        let Some(lane) = self.lanes.get_mut(&key) else {
+        let Some(queue) = self.queues.get_mut(&key) else {
             return;
         };
-        let started = std::mem::take(&mut lane.started);
-        let ended = lane.items.pop_front();
-        let is_empty = lane.items.is_empty();
+        let started = std::mem::take(&mut queue.started);
+        let ended = queue.items.pop_front();
+        let is_empty = queue.items.is_empty();
         if let Some(item) = ended {
             self.bytes -= item.cost();
             self.release_started(started, item.reply_cost());
         }
         if is_empty {
-            self.lanes.remove(&key);
+            self.queues.remove(&key);
         } else {
             self.enqueue(key);
         }
@@ -320,11 +322,14 @@ impl Lanes {
 
     /// Discards all queued messages of the request, reply, subject or stream `key`.
     pub(crate) fn remove(&mut self, key: Key) {
-        let Some(lane) = self.lanes.remove(&key) else {
+        let Some(queue) = self.queues.remove(&key) else {
             return;
         };
-        self.bytes -= lane.items.iter().map(Item::cost).sum::<usize>();
-        self.release_started(lane.started, lane.items.front().map_or(0, Item::reply_cost));
+        self.bytes -= queue.items.iter().map(Item::cost).sum::<usize>();
+        self.release_started(
+            queue.started,
+            queue.items.front().map_or(0, Item::reply_cost),
+        );
         self.order.retain(|other| *other != key);
         self.waiting.retain(|other| *other != key);
     }
@@ -344,14 +349,14 @@ mod tests {
         }
     }
 
-    fn lanes(bytes_max: u64) -> Lanes {
-        let mut lanes = Lanes::default();
-        lanes.set_reply_bytes_max(bytes_max);
-        lanes
+    fn queues(bytes_max: u64) -> SendQueues {
+        let mut queues = SendQueues::default();
+        queues.set_reply_bytes_max(bytes_max);
+        queues
     }
 
-    fn drain(lanes: &mut Lanes) -> Vec<(u64, u8, usize)> {
-        let fragments = std::iter::from_fn(|| lanes.next_frame());
+    fn drain(queues: &mut SendQueues) -> Vec<(u64, u8, usize)> {
+        let fragments = std::iter::from_fn(|| queues.next_frame());
         fragments
             .map(|fragment| {
                 (
@@ -365,12 +370,12 @@ mod tests {
 
     #[test]
     fn w_19_fragments_of_two_messages_are_sent_round_robin() {
-        let mut lanes = lanes(1 << 20);
-        lanes.push(
+        let mut queues = queues(1 << 20);
+        queues.push(
             Key::Reply(1),
             item(Kind::Reply, 1, 2 * FRAGMENT_BYTES_MAX + 1),
         );
-        lanes.push(Key::Reply(2), item(Kind::Reply, 2, FRAGMENT_BYTES_MAX + 2));
+        queues.push(Key::Reply(2), item(Kind::Reply, 2, FRAGMENT_BYTES_MAX + 2));
         let frames = [
             (1, 0, 64_512),
             (2, 0, 64_512),
@@ -378,63 +383,69 @@ mod tests {
             (2, 5, 1_026),
             (1, 5, 2_049),
         ];
-        assert_eq!(drain(&mut lanes), frames);
-        assert_eq!((lanes.bytes(), lanes.started, lanes.reply_bytes), (0, 0, 0));
+        assert_eq!(drain(&mut queues), frames);
+        assert_eq!(
+            (queues.bytes(), queues.started, queues.reply_bytes),
+            (0, 0, 0)
+        );
     }
 
     #[test]
     fn w_19_messages_of_one_stream_are_sent_in_order() {
-        let mut lanes = lanes(1 << 20);
-        lanes.push(
+        let mut queues = queues(1 << 20);
+        queues.push(
             Key::Stream(1),
             item(Kind::StreamData, 1, FRAGMENT_BYTES_MAX + 1),
         );
-        lanes.push(
+        queues.push(
             Key::Stream(1),
             item(Kind::StreamData, 1, FRAGMENT_BYTES_MAX),
         );
-        lanes.push(Key::Stream(1), item(Kind::StreamEnd, 1, 0));
+        queues.push(Key::Stream(1), item(Kind::StreamEnd, 1, 0));
         assert_eq!(
-            drain(&mut lanes),
+            drain(&mut queues),
             [(1, 0, 64_512), (1, 5, 1_025), (1, 1, 65_536), (1, 0, 0)]
         );
     }
 
     #[test]
     fn w_19_fragmented_replies_wait_in_order_for_space_in_the_peers_reassembly_limit() {
-        let mut lanes = lanes(200_000);
+        let mut queues = queues(200_000);
         for (id, bytes) in [(1, 120_000), (2, 120_000), (3, 70_000)] {
-            lanes.push(Key::Reply(id), item(Kind::Reply, id, bytes));
+            queues.push(Key::Reply(id), item(Kind::Reply, id, bytes));
         }
-        let ids: Vec<u64> = drain(&mut lanes).iter().map(|(id, ..)| *id).collect();
+        let ids: Vec<u64> = drain(&mut queues).iter().map(|(id, ..)| *id).collect();
         assert_eq!(ids, [1, 1, 2, 3, 2, 3]);
     }
 
     #[test]
     fn w_19_discarding_a_partly_sent_reply_lets_a_waiting_fragmented_reply_start() {
-        let mut lanes = lanes(200_000);
-        lanes.push(Key::Reply(1), item(Kind::Reply, 1, 150_000));
-        lanes.push(Key::Reply(2), item(Kind::Reply, 2, 150_000));
+        let mut queues = queues(200_000);
+        queues.push(Key::Reply(1), item(Kind::Reply, 1, 150_000));
+        queues.push(Key::Reply(2), item(Kind::Reply, 2, 150_000));
         assert_eq!(
-            lanes.next_frame().map(|fragment| fragment.header.id),
+            queues.next_frame().map(|fragment| fragment.header.id),
             Some(1)
         );
-        lanes.remove(Key::Reply(1));
-        assert_eq!(drain(&mut lanes).len(), 3);
-        assert_eq!((lanes.bytes(), lanes.started, lanes.reply_bytes), (0, 0, 0));
+        queues.remove(Key::Reply(1));
+        assert_eq!(drain(&mut queues).len(), 3);
+        assert_eq!(
+            (queues.bytes(), queues.started, queues.reply_bytes),
+            (0, 0, 0)
+        );
     }
 
     #[test]
     fn w_19_at_most_16_fragmented_messages_are_in_progress() {
-        let mut lanes = lanes(1 << 30);
+        let mut queues = queues(1 << 30);
         for id in 0..20 {
-            lanes.push(
+            queues.push(
                 Key::Reply(id),
                 item(Kind::Reply, id, FRAGMENT_BYTES_MAX + 1),
             );
         }
         let ids: Vec<u64> = (0..17)
-            .filter_map(|_| lanes.next_frame())
+            .filter_map(|_| queues.next_frame())
             .map(|t| t.header.id)
             .collect();
         assert_eq!(ids[..16], (0..16).collect::<Vec<_>>());

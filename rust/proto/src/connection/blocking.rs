@@ -37,15 +37,15 @@ pub(super) struct RequestWaits {
     pub(super) credit: bool,
     pub(super) output: bool,
     /// Whether a request is waiting because too many fragmented messages are in progress (W-19).
-    pub(super) lane: bool,
-    /// `Lanes::ended` when a request began to wait for the rest of its predecessor (W-19).
+    pub(super) send_queue: bool,
+    /// `SendQueues::ended` when a request began to wait for the rest of its predecessor (W-19).
     pub(super) predecessor: Option<u64>,
 }
 
 impl RequestWaits {
     /// Whether a request waits for our own output, and not for the peer's credit.
     pub(super) const fn awaits_output(&self) -> bool {
-        self.output || self.lane || self.predecessor.is_some()
+        self.output || self.send_queue || self.predecessor.is_some()
     }
 }
 
@@ -266,8 +266,8 @@ impl Connection {
         let waits = &self.blocking.requests;
         waits.credit && self.held_by_peer.was_freed
             || waits.output && self.is_output_low()
-            || waits.lane && self.output.lanes.can_start()
-            || (waits.predecessor).is_some_and(|ended| ended != self.output.lanes.ended())
+            || waits.send_queue && self.output.queues.can_start()
+            || (waits.predecessor).is_some_and(|ended| ended != self.output.queues.ended())
     }
 
     #[inline]

@@ -119,7 +119,7 @@ impl Connection {
 
     /// Writes a message to the send buffer as a single frame. If the message needs fragments, or
     /// must follow queued messages of the same subject or stream, it goes into their send queue
-    /// ("lane") instead.
+    /// instead.
     #[inline(always)]
     pub(super) fn put_message(
         &mut self,
@@ -129,7 +129,7 @@ impl Connection {
         body: Body<'_>,
     ) {
         let payload = body.as_slice();
-        if payload.len() > FRAGMENT_BYTES_MAX || self.output.lanes.contains(key) {
+        if payload.len() > FRAGMENT_BYTES_MAX || self.output.queues.contains(key) {
             return self.queue_message(key, header, metadata, body.into_bytes());
         }
         if metadata.is_empty() {
@@ -155,7 +155,7 @@ impl Connection {
 
     #[cold]
     pub(super) fn queue_message(&mut self, key: Key, header: Header, metadata: &[u8], body: Bytes) {
-        self.output.lanes.push(
+        self.output.queues.push(
             key,
             Item {
                 header,

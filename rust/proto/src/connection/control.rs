@@ -26,7 +26,7 @@ impl Connection {
         self.liveness
             .complete_handshake(hello.liveness_timeout_ms, self.now);
         self.output
-            .lanes
+            .queues
             .set_reply_bytes_max(hello.shares().replies());
         *self.peer = hello;
         self.hello_received = true;

@@ -122,7 +122,7 @@ impl Connection {
     /// Completes our request `id` because its reply or fault has arrived. Returns the token that
     /// identifies its caller, or `None` if the request is unknown or no longer awaited.
     pub(super) fn complete_request(&mut self, id: u64) -> Result<Option<u64>, Error> {
-        if self.output.lanes.contains(Key::Request(id)) {
+        if self.output.queues.contains(Key::Request(id)) {
             return Err(Error::new(
                 Reason::WrongState,
                 "a reply arrived before its request was fully sent",

@@ -139,7 +139,7 @@ impl Connection {
         if !self.is_draining() || !self.hello_received || self.is_closed() {
             return;
         }
-        let is_last = self.goaway_received && self.output.lanes.is_empty();
+        let is_last = self.goaway_received && self.output.queues.is_empty();
         let confirmations = &mut self.confirmations;
         if confirmations.reported == confirmations.delivered && confirmations.last_sent >= is_last {
             return;

@@ -249,7 +249,9 @@ impl Connection {
     #[inline]
     fn try_fast_reply(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> bool {
         let Header { subject, id, .. } = frame.header;
-        if subject != 0 || !self.assembly.is_empty() || self.output.lanes.contains(Key::Request(id))
+        if subject != 0
+            || !self.assembly.is_empty()
+            || self.output.queues.contains(Key::Request(id))
         {
             return false;
         }

@@ -29,7 +29,7 @@ impl Connection {
         let bytes = size + metadata.len();
         self.check_request_credit(origin.caller, subject, size, bytes)?;
         let subject = self.assign_number(subject)?;
-        if self.output.lanes.bytes() > 0 && self.subjects.is_ordered(subject) {
+        if self.output.queues.bytes() > 0 && self.subjects.is_ordered(subject) {
             self.put_predecessor(subject, origin.caller, metadata)?;
         }
         let (position, held) = (self.output.written(), &mut self.held_by_peer);
@@ -62,8 +62,8 @@ impl Connection {
         ) {
             return Err(self.refuse_request(caller, subject, bytes));
         }
-        if size > FRAGMENT_BYTES_MAX && !self.output.lanes.can_start() {
-            self.blocking.requests.lane = true;
+        if size > FRAGMENT_BYTES_MAX && !self.output.queues.can_start() {
+            self.blocking.requests.send_queue = true;
             return Err(SendError::WouldBlock);
         }
         Ok(())
@@ -162,13 +162,13 @@ impl Connection {
             self.outgoing.sender_of(id) == Some((subject, caller))
                 && topic(earlier) == topic(metadata)
         };
-        while let Some(turn) = self.output.lanes.turn_of(is_predecessor) {
-            if self.output.bytes() - self.output.lanes.bytes() >= OUTPUT_POLL_BYTES_MAX {
-                let ended = self.output.lanes.ended();
+        while let Some(turn) = self.output.queues.turn_of(is_predecessor) {
+            if self.output.bytes() - self.output.queues.bytes() >= OUTPUT_POLL_BYTES_MAX {
+                let ended = self.output.queues.ended();
                 self.blocking.requests.predecessor.get_or_insert(ended);
                 return Err(SendError::NoCredit);
             }
-            if let Some(frame) = self.output.lanes.next_frame_at(turn) {
+            if let Some(frame) = self.output.queues.next_frame_at(turn) {
                 self.output.put(frame.header, &frame.fields, &frame.payload);
             }
         }
@@ -215,7 +215,7 @@ impl Connection {
                 body,
                 sent,
             };
-            self.output.lanes.push(Key::Request(id), item);
+            self.output.queues.push(Key::Request(id), item);
         }
     }
 
@@ -243,7 +243,7 @@ impl Connection {
     /// already there.
     pub(super) fn put_cancel(&mut self, id: u64) {
         if !self.is_closed() {
-            self.output.lanes.remove(Key::Request(id));
+            self.output.queues.remove(Key::Request(id));
             self.output
                 .put(Header::new(Kind::Cancel, 0, 0, id), &[], &[]);
             self.statistics.sent.cancels += 1;

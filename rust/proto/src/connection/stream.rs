@@ -118,13 +118,13 @@ impl Connection {
         // Respond to the peer's reset with our own. If we have already reset the stream, that frame
         // may still be in the stream's send queue, which is dropped below, so it must be written
         // again.
-        if must_notify || self.output.lanes.contains(Key::Stream(id)) {
+        if must_notify || self.output.queues.contains(Key::Stream(id)) {
             let body = reason_body(FaultCode::Cancelled, "");
             self.output
                 .put(Header::new(Kind::StreamReset, 0, 0, id), &[], &body);
         }
         self.assembly.remove(Key::Stream(id));
-        self.output.lanes.remove(Key::Stream(id));
+        self.output.queues.remove(Key::Stream(id));
         self.remove_stream(id);
         self.drop_pending_events(id);
         if must_notify {
@@ -313,7 +313,7 @@ impl Connection {
         };
         stream.reset_sent = true;
         if !stream.finished {
-            self.output.lanes.remove(Key::Stream(id));
+            self.output.queues.remove(Key::Stream(id));
         }
         if self.is_closed() {
             return;
@@ -340,7 +340,7 @@ impl Connection {
     /// went straight into the send buffer, rather than waiting behind a fragmented message.
     fn put_last(&mut self, header: Header, body: Vec<u8>) -> bool {
         let key = Key::Stream(header.id);
-        let is_next = !self.output.lanes.contains(key);
+        let is_next = !self.output.queues.contains(key);
         match is_next {
             true => self.output.put(header, &[], &body),
             false => self.queue_message(key, header, &[], body.into()),

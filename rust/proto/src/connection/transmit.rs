@@ -10,7 +10,7 @@ impl Connection {
     /// frame.
     pub fn poll_output(&mut self, now: Time) -> &[u8] {
         self.now = self.now.max(now);
-        if self.output.lanes.bytes() > 0 {
+        if self.output.queues.bytes() > 0 {
             self.fill_output();
         }
         self.output.chunk()
@@ -28,7 +28,7 @@ impl Connection {
                 self.note_end_written(header.id);
             }
         }
-        if self.output.lanes.is_empty() {
+        if self.output.queues.is_empty() {
             self.put_confirm();
         }
     }
