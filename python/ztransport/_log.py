@@ -52,6 +52,7 @@ SLOW: Final = (
 )
 
 GOSSIP_SUBJECT: Final = "zt/gossip"
+"""The subject of gossip over connections, as in rust/engine/src/members/gossip/mod.rs."""
 
 UNTAKEN: Final = (
     "one-way messages on %r from %s are dropped: nothing handles them; correct the subject, or"

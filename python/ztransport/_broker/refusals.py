@@ -12,10 +12,14 @@ QUEUE_FULL: Final = "the queue is full: publish again later"
 """Begins the `Overloaded` with which a broker refuses a message."""
 
 ENGINE_QUEUE_FULL: Final = "too much is queued for the peer: the limit pending_"
-"""Begins the engine's `Overloaded` for a full queue of calls, at a client or a gateway."""
+"""Begins the engine's `Overloaded` for a full queue of calls, at a client or a gateway.
+rust/py/src/errors.rs writes it.
+"""
 
 TOO_MANY_STREAMS: Final = "streams_max"
-"""Part of the engine's `LimitExceeded` for a connection that takes no further stream."""
+"""Part of the engine's `LimitExceeded` for a connection that takes no further stream.
+rust/proto/src/connection/stream.rs names the limit.
+"""
 
 GATEWAY_STOPPING: Final = "the gateway is stopping: use another"
 """The `ShuttingDown` with which a gateway ends its streams, on both sides."""
@@ -27,4 +31,6 @@ LANE_CLOSED: Final = ", so the lane is closed"
 """Follows `UNREACHABLE` if that broker is the lane's own, and not behind a further gateway."""
 
 LANE_NOT_OPEN: Final = "zt/publish/"
-"""Part of the `NoHandler` for a lane that is not open, which names the lane's subject."""
+"""Part of the `NoHandler` for a lane that is not open, which names the lane's subject. Besides
+`GatewayLanes`, rust/engine/src/calls/forwarding.rs and rust/py/src/dispatch/turn.rs write one.
+"""

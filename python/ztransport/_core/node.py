@@ -66,6 +66,7 @@ _PING_SUBJECT: Final = "zt/ping"
 """The subject of a request that only makes a round trip. It never has a handler."""
 
 RESERVED_PREFIX: Final = "zt/"
+"""Begins the library's own subjects, as in rust/py/src/routing/routes.rs."""
 
 UNREACHABLE: Final = (ConnectFailed, ConnectionLost, HandshakeTimeout, ShuttingDown)
 """The errors of dialling a peer that is down, starting or stopping, and may come back."""

@@ -68,7 +68,9 @@ other without reaching its server.
 """
 
 _BAD_GATEWAY: Final = re.compile("the server answered HTTP 50[234]")
-"""The gRPC client's errors for these responses, which have the class of a lost connection."""
+"""The gRPC client's errors for these responses, which have the class of a lost connection.
+rust/grpc/src/client/outcome.rs writes them.
+"""
 
 
 class Check:

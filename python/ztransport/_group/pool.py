@@ -39,7 +39,7 @@ WIDEN_PAUSE_SECONDS: Final = 1.0
 
 PROBE_SUBJECT: Final = "zt/probe"
 """The subject of a liveness probe. Any node whose event loop runs replies, if only with
-`NoHandler`.
+`NoHandler`. rust/py/src/dispatch/turn.rs has the same constant.
 """
 
 PROBE_PAYLOAD: Final = b"\1"

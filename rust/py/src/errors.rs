@@ -212,6 +212,7 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
         // The peer's queue of pending calls empties over time, so a retry can succeed, and the
         // error is `Overloaded`. Any other limit would refuse the same call again.
         Refusal::Limit(name @ ("pending_calls_max" | "pending_bytes_max")) => {
+            // `ENGINE_QUEUE_FULL` in `_broker/refusals.py` matches this text.
             let text = format!("too much is queued for the peer: the limit {name} is reached");
             with_remedy(py, error(py, "Overloaded", &text, None), CALL_LESS)
         }

@@ -34,7 +34,9 @@ PLAIN: Final = "publish"
 """The subject for which a lane stands, and which errors and traces show."""
 
 PREFIX: Final = "zt/publish/"
-"""Begins the subject of each lane. The engine orders large requests on these and `PLAIN`."""
+"""Begins the subject of each lane. The engine orders large requests on these and `PLAIN`: see
+``is_ordered`` in rust/proto/src/subjects.rs.
+"""
 
 
 def subject(partitions: int, brokers: int, number: int) -> str:

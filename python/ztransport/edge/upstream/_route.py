@@ -73,7 +73,9 @@ method is meant.
 """
 
 _REPLY_COUNT: Final = re.compile("the server sent (several replies|no reply) to a unary call")
-"""The gRPC client's errors for a wrong number of replies, which have no status of their own."""
+"""The gRPC client's errors for a wrong number of replies, which have no status of their own.
+rust/grpc/src/client/call.rs writes them.
+"""
 
 
 class Attempts(group.Call):

@@ -46,6 +46,7 @@ pub(super) struct Pinned {
 
 impl Pinned {
     /// Returns the text of the caller's fault if the request must not be sent on `connection`.
+    /// Publishers recognise it by the subject: see `LANE_NOT_OPEN` in `_broker/refusals.py`.
     pub(super) fn refusal(&self, connection: ConnectionKey) -> Option<String> {
         let text = || format!("{} is not open: the next hop has reconnected", self.subject);
         (self.connection != Some(connection)).then(text)

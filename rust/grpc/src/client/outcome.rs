@@ -79,6 +79,7 @@ impl Fault {
             StatusCode::TOO_MANY_REQUESTS => "call less often",
             _ => "check that a gRPC server is running at this address",
         };
+        // `_BAD_GATEWAY` in Python's `_group/health.py` matches this text.
         let text = format!("the server answered HTTP {status}, not gRPC: {remedy}");
         let code = match status.as_u16() {
             400 => INTERNAL,

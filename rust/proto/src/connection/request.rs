@@ -251,7 +251,7 @@ impl Connection {
     }
 }
 
-/// The topic in the metadata of a broker's request.
+/// The topic in the metadata of a broker's request. `publish` in Python's `pubsub.py` sets the key.
 fn topic(metadata: &[u8]) -> Option<&[u8]> {
     pairs(metadata).find_map(|(key, value)| (key == b"topic").then_some(value))
 }

@@ -226,6 +226,7 @@ impl Connection {
         let Some(id) = self.streams.open(self.peer.streams_max) else {
             return Err(match self.streams.is_freeing_slot() {
                 true => self.block_opening(subject, Limit::Streams),
+                // `TOO_MANY_STREAMS` in Python's `_broker/refusals.py` matches this name.
                 false => SendError::Limit("streams_max"),
             });
         };

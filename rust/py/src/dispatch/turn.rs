@@ -26,6 +26,7 @@ use crate::runtime::core::Engine;
 pub(super) const OVERDUE_CHECK: Duration = Duration::from_micros(40);
 
 /// The reserved subject of a group's probes. An empty one gets `NoHandler`, as in every release.
+/// `_group/pool.py` has the same constant.
 const PROBE_SUBJECT: &str = "zt/probe";
 
 /// The state that is carried from one event to the next during a turn (the engine's part of one
@@ -186,6 +187,7 @@ fn reply_unhandled(
     if subject == PROBE_SUBJECT && !payload.is_empty() && peer.protocol() == Some("zt/1") {
         return reply::reply(py, peer, key, Body::Borrowed(&[]), false);
     }
+    // `LANE_NOT_OPEN` in `_broker/refusals.py` relies on the subject in this text.
     let text = format!("no handler for {subject}");
     let chosen = Fault::new(FaultCode::NoHandler, Retry::NotStarted, &text);
     reply::fault(py, peer, key, &chosen)

@@ -12,6 +12,7 @@ use crate::convert;
 use crate::routing::context::{Context, Loan};
 
 /// The prefix of the subjects that ztransport reserves for itself.
+/// `_core/node.py` has the same constant.
 pub(crate) const RESERVED_PREFIX: &str = "zt/";
 const HEALTH_PREFIX: &str = "grpc.health.v1.Health/";
 
