@@ -9,7 +9,7 @@ import math
 import socket
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from ztransport._backends import resolver as _names
 from ztransport._backends.awaiting import with_awaiters
@@ -38,6 +38,12 @@ _LOOKUP_PAUSE_SECONDS: Final = 0.1
 """The pause before a cancelled name lookup is repeated. Without one, a program that cancels tasks
 until none is left would never finish.
 """
+
+LOOKUPS_MAX: Final = 32
+"""Limit of one loop's threads for name lookups, including those whose callers have given up."""
+
+_resolvers: WeakValueDictionary[asyncio.AbstractEventLoop, Loader] = WeakValueDictionary()
+"""Each loop's threads for lookups. An entry lasts while one runs, even if all nodes have closed."""
 
 sleep = asyncio.sleep
 
@@ -107,12 +113,20 @@ async def look_up(host: str, port: int) -> list[Any]:
 
 
 async def _getaddrinfo(host: str, port: int, **hints: int) -> list[Any]:
-    try:
-        return await asyncio.get_running_loop().getaddrinfo(host, port, **hints)
-    except RuntimeError:
+    loop = asyncio.get_running_loop()
+    # A loop with a mock clock may watch its executor, to hold the time while a thread works.
+    if not (_names.is_defined_in(loop.getaddrinfo, "asyncio") and is_real_time()):
         # Executors refuse work once the main thread has ended, although other threads keep running.
-        look_up = functools.partial(socket.getaddrinfo, host, port, **hints)
-        return await Loader("ztransport-resolver").run(look_up)
+        with contextlib.suppress(RuntimeError):
+            return await loop.getaddrinfo(host, port, **hints)
+    return await getaddrinfo_in_thread(host, port, **hints)
+
+
+async def getaddrinfo_in_thread(host: str, port: int, **hints: int) -> list[Any]:
+    """Resolve a name outside the loop's executor, where it would wait behind the program's jobs."""
+    loop = asyncio.get_running_loop()
+    resolver = _resolvers.setdefault(loop, Loader("ztransport-resolver", LOOKUPS_MAX))
+    return await resolver.run(_names.blocking_lookup(host, port, hints))
 
 
 async def outlast(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import socket
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +13,19 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from ztransport._ztransport import PeerRef
+
+
+def is_defined_in(function: object, package: str) -> bool:
+    """Whether a loop's resolver is its own, and not a program's replacement or wrapper."""
+    module: str = getattr(function, "__globals__", {}).get("__name__", "")
+    return module.partition(".")[0] == package
+
+
+def blocking_lookup(host: str, port: int, hints: dict[str, int]) -> Callable[[], list[Any]]:
+    """Return the call of `socket.getaddrinfo` for a thread to make."""
+    # Pass the hints by position, as both loops do to a program's replacement of that function.
+    rest = [hints.get(name, 0) for name in ("family", "type", "proto", "flags")]
+    return functools.partial(socket.getaddrinfo, host, port, *rest)
 
 
 async def resolve_for_engine(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import logging
 import math
+import socket
 import types
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -34,13 +35,14 @@ from ztransport._backends.reuse import TrioWatch, has_failed, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._backends.threads import start_thread
 from ztransport._backends.trio_internals import trap as _trap
+from ztransport._backends.trio_threads import Threads
 from ztransport._errors import ConfigurationError
+from ztransport._formats.addresses import is_ip
 from ztransport._log import INTERVAL_SECONDS, Log
 from ztransport._ztransport import Backend, Engine
 from ztransport.config import SPINS
 
 if TYPE_CHECKING:
-    import socket
     from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
     from contextlib import AbstractContextManager
     from contextvars import Context
@@ -58,6 +60,8 @@ _LEFT_OPEN: Final = (
     "a synchronous handler or callback has left a cancel scope open, which is ignored from now on:"
     " exit each scope before you return or yield"
 )
+
+_lookups: Final = Threads("ztransport-resolver")
 
 now = trio.current_time
 sleep = trio.sleep
@@ -117,7 +121,22 @@ def deferring_cancellation() -> AbstractContextManager[None]:
 
 async def look_up(host: str, port: int) -> list[Any]:
     """Resolve a host name to its TCP addresses."""
-    return await trio.socket.getaddrinfo(host, port, type=trio.socket.SOCK_STREAM)
+    return await _getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+
+async def _getaddrinfo(host: str, port: int, **hints: int) -> list[Any]:
+    # Trio needs no thread for an IP address. It encodes an internationalised name by IDNA 2008,
+    # whereas the standard library's IDNA 2003 can yield another host.
+    if is_ip(host) or not host.isascii() or _has_custom_resolver() or not is_real_time():
+        return await trio.socket.getaddrinfo(host, port, **hints)
+    find = _names.blocking_lookup(host, port, hints)
+    return await _lookups.run(find, abandon_on_cancel=True)
+
+
+def _has_custom_resolver() -> bool:
+    custom = trio.socket.set_custom_hostname_resolver(None)  # Trio has no getter.
+    trio.socket.set_custom_hostname_resolver(custom)
+    return custom is not None or not _names.is_defined_in(trio.socket.getaddrinfo, "trio")
 
 
 class Loader:
@@ -184,9 +203,7 @@ class Background:
     @staticmethod
     async def resolve(host: str, port: int, family: int) -> list[Any]:
         """Resolve a host name to its UDP addresses of one family. Resolver errors propagate."""
-        found = await trio.socket.getaddrinfo(
-            host, port, family=family, type=trio.socket.SOCK_DGRAM
-        )
+        found = await _getaddrinfo(host, port, family=family, type=socket.SOCK_DGRAM)
         return [entry[4] for entry in found]
 
     async def _serve(self) -> None:

@@ -8,7 +8,6 @@ import functools
 import logging
 import os
 import queue
-import socket
 import sys
 import threading
 import time
@@ -16,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from typing import Any, Final, ParamSpec, TypeAlias, TypeVar, cast
 
-from ztransport._backends.asyncio import Loader
+from ztransport._backends.asyncio import getaddrinfo_in_thread
 from ztransport._buffers import is_buffer, snapshot
 from ztransport._errors import (
     Closed,
@@ -47,8 +46,6 @@ blocks it.
 """
 
 SIGNAL_INTERVAL_SECONDS: Final = 0.1
-
-RESOLVER_THREADS_MAX: Final = 32
 
 PATCHED_LATE: Final = (
     "gevent has patched threading after a node was opened, so its calls block all greenlets: open"
@@ -164,15 +161,9 @@ class _SharedLoop(asyncio.SelectorEventLoop):
         super().__init__(self.waiting.selector(concurrency.selector_class()))
         self.ztransport_lock = None if concurrency.is_cooperative else lock
 
-    @functools.cached_property
-    def _resolver(self) -> Loader:
-        return Loader("ztransport-resolver", RESOLVER_THREADS_MAX)
-
     async def getaddrinfo(self, host: Any, port: Any, **hints: Any) -> Any:
         """Resolve a name without an executor, which would start its threads under the lock."""
-        # Pass the hints by position, as asyncio does to a program's replacement of this function.
-        rest = [hints.get(name, 0) for name in ("family", "type", "proto", "flags")]
-        return await self._resolver.run(functools.partial(socket.getaddrinfo, host, port, *rest))
+        return await getaddrinfo_in_thread(host, port, **hints)
 
 
 class BackgroundLoop:
