@@ -159,7 +159,8 @@ async def _ended(line: object, on_printed: Callable[[], None], *, with_stdin: bo
 
 
 async def _until_stdin_ends(scope: trio.CancelScope) -> None:
-    while await trio.to_thread.run_sync(_discard_input, abandon_on_cancel=True):
+    limiter = trio.CapacityLimiter(1)  # The program's jobs may have exhausted the default one.
+    while await trio.to_thread.run_sync(_discard_input, abandon_on_cancel=True, limiter=limiter):
         pass
     scope.cancel()
 

@@ -7,8 +7,7 @@ import os
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-import trio
-
+from ztransport._backends.trio_threads import Threads
 from ztransport.edge.signed_log import (
     Checkpoint,
     LogChanged,
@@ -24,6 +23,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from ztransport.edge.signed_log import Log, SigningKey
+
+disk = Threads("ztransport-audit")
 
 _logger = logging.getLogger("ztransport.audit")
 
@@ -152,18 +153,18 @@ class File:
                 "new folder, and keep logrotate away from it"
             )
         if self._is_closed and (self.waiting or not closing):
-            await trio.to_thread.run_sync(self._sign, self._signed, State(False, self.previous))
+            await disk.run(self._sign, self._signed, State(False, self.previous))
             # Make the new checkpoint durable before writing lines. Otherwise a power failure could
             # leave them in a file that is still marked as closed.
-            await trio.to_thread.run_sync(_sync_folder, self.path.parent)
+            await disk.run(_sync_folder, self.path.parent)
             self._is_closed = False
         self.write_waiting()
         self._is_closed = closing
         checkpoint, state = self._checkpoint(), State(closing, self.previous)
         if (checkpoint, state) != (self._signed, self._state):
-            await trio.to_thread.run_sync(self._sign, checkpoint, state)
+            await disk.run(self._sign, checkpoint, state)
             if closing:
-                await trio.to_thread.run_sync(_sync_folder, self.path.parent)
+                await disk.run(_sync_folder, self.path.parent)
 
     def _sign(self, checkpoint: Checkpoint, state: State) -> None:
         """Flush the lines to disk, then replace the checkpoint. Blocks, and raises `OSError`."""

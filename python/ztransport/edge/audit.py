@@ -36,7 +36,7 @@ from ztransport._formats.files import check_path
 from ztransport._formats.updates import warn_if_readable
 from ztransport._ztransport import audit_fields, audit_line
 from ztransport.config import check_choice, check_range
-from ztransport.edge._audit_file import File
+from ztransport.edge._audit_file import File, disk
 from ztransport.edge._own_token import REFUSED
 from ztransport.edge._refusals import Refusals
 from ztransport.edge.calls import Call, Event, Proceed
@@ -222,7 +222,7 @@ class AuditLog:
 
     async def _save(self, *, closing: bool) -> None:
         async with self._saving:
-            await trio.to_thread.run_sync(self._refusals.look_at_disk, self._folder)
+            await disk.run(self._refusals.look_at_disk, self._folder)
             self._summarise(closing=closing)
             try:
                 await self._close_earlier_files()
@@ -254,13 +254,13 @@ class AuditLog:
         file = self._files[-1]
         if file.bytes_count >= self._file_bytes_max:
             path = file.path.with_stem(f"{int(file.path.stem) + 1:06}")
-            self._files.append(await trio.to_thread.run_sync(File, path, self._key, file.worker))
+            self._files.append(await disk.run(File, path, self._key, file.worker))
             self._written.set()
 
     @asynccontextmanager
     async def _opened(self) -> AsyncIterator[None]:
         try:
-            await trio.to_thread.run_sync(self._open)
+            await disk.run(self._open)
             await self.save()
             async with serving.tasks() as tasks:
                 tasks.start_soon(self._keep_saving)

@@ -21,6 +21,7 @@ from ldap3.core.exceptions import LDAPException, LDAPInvalidDnError, LDAPInvalid
 from ldap3.utils.conv import escape_filter_chars
 from ldap3.utils.dn import escape_rdn
 
+from ztransport._backends.trio_threads import Threads
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Rejected
 from ztransport._formats.files import check_path
@@ -44,6 +45,7 @@ GROUP_FILTER: Final = "(|(member={dn})(uniqueMember={dn})(memberUid={name}))"
 
 _Result = TypeVar("_Result")
 
+_threads = Threads("ztransport-directory")
 _logger = logging.getLogger("ztransport.edge")
 
 
@@ -122,7 +124,7 @@ class Directory(Basic):
         refuses that account or a search. If the server is unreachable, only a warning is logged.
         """
         try:
-            await trio.to_thread.run_sync(self._try_settings, abandon_on_cancel=True)
+            await _threads.run(self._try_settings, abandon_on_cancel=True)
         except ConnectFailed as error:
             self._outages.checks["failed"] += 1
             _logger.warning("%s", error)
@@ -162,7 +164,7 @@ class Directory(Basic):
         self._outages.refuse_if_paused()
         start = trio.current_time()
         try:
-            result = await trio.to_thread.run_sync(check, abandon_on_cancel=abandon_on_cancel)
+            result = await _threads.run(check, abandon_on_cancel=abandon_on_cancel)
         except (ConnectFailed, ConfigurationError) as error:
             # ldap3 reports a timeout through several exception types, so the duration decides.
             is_timeout = trio.current_time() - start >= ANSWER_SECONDS

@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from ztransport import users
+from ztransport._backends.trio_threads import Threads
 from ztransport._errors import Rejected
 from ztransport._formats.files import check_path
 from ztransport.edge.attempts import Attempts
@@ -40,6 +41,7 @@ WRONG_SECONDS: Final = 10.0
 Found: TypeAlias = tuple[str, float] | tuple[str, float, frozenset[str]]
 """A successful login: the caller's name, the seconds to cache it, and optionally its groups."""
 
+_threads = Threads("ztransport-passwords")
 _logger = logging.getLogger("ztransport.edge")
 
 
@@ -225,7 +227,8 @@ class Passwords(Basic):
         if self.has_user(name):
             return await super()._find_queued(shown, name, password)
         if self._is_hashing_decoy:
-            with trio.CancelScope(shield=True):  # as a hash is, in `find`
+            # `find` shields its hash, so a sleep that ended early would reveal an unknown name.
+            with trio.CancelScope(shield=True):
                 await trio.sleep(self._hash_seconds)
             return None
         self._is_hashing_decoy = True
@@ -245,7 +248,7 @@ class Passwords(Basic):
             # A check that has begun must end. A cancelled one does not count as a guess, so
             # cancelling between a user's two hashes would test the first without a limit.
             with trio.CancelScope(shield=True):
-                is_right = await trio.to_thread.run_sync(self._is_right, hashed, password)
+                is_right = await _threads.run(self._is_right, hashed, password)
             self._hash_seconds = trio.current_time() - start
             if is_right and hashes:
                 found = _Match((name, math.inf))

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import h11
 import trio
 
+from ztransport._backends.trio import look_up
 from ztransport._core.tls_reload import Rotation
 from ztransport._errors import ConfigurationError, TLSError
 from ztransport._ztransport import TlsFilter
@@ -66,9 +67,7 @@ def failure(status: HTTPStatus, code: str, text: str, *headers: tuple[str, str])
 async def listen(host: str, port: int, *, reuse_port: bool) -> trio.SocketListener:
     """Bind an address. Raises `ConfigurationError`."""
     try:
-        family, kind, _, _, address = (
-            await trio.socket.getaddrinfo(host, port, type=trio.socket.SOCK_STREAM)
-        )[0]
+        family, kind, _, _, address = (await look_up(host, port))[0]
         socket = trio.socket.socket(family, kind)
         try:
             socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_REUSEADDR, 1)
