@@ -21,6 +21,7 @@ from ztransport.broker import open_broker
 from ztransport.certs import create_authority
 from ztransport.gateway import open_gateway
 from ztransport.metrics import Collector
+from ztransport.testing import crash
 from ztransport.topics import Topics
 
 FIVE = [b"%d" % number for number in range(5)]
@@ -538,3 +539,21 @@ async def test_reloading_a_gateways_tls_also_renews_the_certificate_that_brokers
         peer = await client.connect(gateway.node.address)
         async with peer.open_stream("subscribe", b"jobs") as stream:
             assert await roles.drained(stream) == [b"new.example"]
+
+
+@pytest.mark.parametrize("has_lost_a_broker", [False, True])
+async def test_a_crash_of_the_gateways_node_ends_its_connections_to_the_brokers(has_lost_a_broker):
+    async with (
+        roles.broker() as broker,
+        roles.broker(node_id="other") as other,
+        roles.gateway(broker.node.address, other.node.address) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        await roles.offset_of(stream := await peer.open_stream("subscribe", b"orders"))
+        if has_lost_a_broker:
+            crash(other.node)
+            await until(lambda: gateway.brokers.away)
+        crash(gateway.node)
+        with pytest.raises(zt.ConnectionLost):
+            await anext(stream)
+        await until(lambda: not broker.node.peer_count)

@@ -14,10 +14,12 @@ import trio.testing
 import ztransport as zt
 from tests.support import roles
 from tests.support.edges import JobBroker, ZeebeClient, cluster, edge, failing, in_thread, jobs_of
+from tests.support.waiting import until
 from ztransport.broker import open_broker
 from ztransport.edge import Call, Caller, Proceed, zeebe
 from ztransport.edge import jobs as jobs_of_edge
 from ztransport.grpc import Status
+from ztransport.testing import crash
 
 Code = grpc.StatusCode
 
@@ -429,3 +431,14 @@ async def test_topology_lists_only_brokers_that_are_cluster_members() -> None:
             assert await shown() == []
             opened.membership = None
             assert await shown() == [0]
+
+
+async def test_a_crash_of_the_edges_node_ends_its_connections_to_the_brokers():
+    async with roles.broker() as broker:
+        JobBroker(broker.node)
+        async with edge(broker.node.address) as (opened, client):
+            poll = client.polling(20_000)
+            await until(lambda: opened._jobs._queues)
+            crash(opened.node)
+            assert await in_thread(failing, poll) == grpc.StatusCode.UNAVAILABLE
+            await until(lambda: not broker.node.peer_count)
