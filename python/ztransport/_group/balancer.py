@@ -32,7 +32,7 @@ HEALTHY_SHARE_MIN: Final = 1 / 3
 """The minimum share of the connected endpoints that ejection leaves in service."""
 
 REMEMBERED_MAX: Final = 4_096
-"""Limit of each table by subject or caller. A further entry replaces the oldest."""
+"""Limit of the round robins, and of an endpoint's records of failures. The oldest are dropped."""
 
 _LOAD: Final = attrgetter("running")
 
@@ -44,7 +44,16 @@ class Endpoint:
     """The balancer's state for one peer: its load, failures and ejection."""
 
     # Every call uses these, and a replica has more attributes than CPython stores inline.
-    __slots__ = "__dict__", "__weakref__", "failures", "is_ejected", "name", "running", "suspicion"
+    __slots__ = (
+        "__dict__",
+        "__weakref__",
+        "failing_callers",
+        "failures",
+        "is_ejected",
+        "name",
+        "running",
+        "suspicion",
+    )
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -52,8 +61,10 @@ class Endpoint:
         """Calls in flight, counted by the caller."""
         self.failures = 0
         """Failures since the last success. It is not 0 while the endpoint is ejected."""
-        self.suspicion: dict[object, float] = {}
-        """The evidence that the endpoint fails a subject, and each failing subject and caller."""
+        self.suspicion: dict[str, float] = {}
+        """By subject, the evidence that the endpoint fails it for all callers."""
+        self.failing_callers: dict[tuple[str, object], bool] = {}
+        """The subjects and callers whose last call has failed, as a set in order of age."""
         self.is_connected = False
         self.is_ejected = False
         self.is_responsive = True
@@ -68,7 +79,12 @@ class Endpoint:
 
     def fails(self, subject: str, caller: object) -> bool:
         """Whether to send such calls only in turn. An endpoint that fails at once looks idle."""
-        return self.suspicion.get(subject, 0) > 1 or (subject, caller) in self.suspicion
+        return self.suspicion.get(subject, 0) > 1 or (subject, caller) in self.failing_callers
+
+    def clear_suspicion(self) -> None:
+        """Forget which subjects and callers have failed."""
+        self.suspicion.clear()
+        self.failing_callers.clear()
 
 
 Item = TypeVar("Item", bound=Endpoint)
@@ -92,7 +108,7 @@ class Balancer(Generic[Item]):
         """
         endpoint.is_connected = endpoint.is_responsive = True
         endpoint.trial_at = -math.inf
-        endpoint.suspicion.clear()  # A restarted peer must catch up on streams, which rarely end.
+        endpoint.clear_suspicion()  # A restarted peer must catch up on streams, which rarely end.
         endpoints = self._ejected if endpoint.is_ejected else self.healthy
         endpoints.insert(_RANDOM.randint(0, len(endpoints)), endpoint)
 
@@ -133,7 +149,9 @@ class Balancer(Generic[Item]):
             for endpoint in healthy:  # For a few endpoints, this is twice as fast as `min`.
                 if endpoint.running < best.running:
                     best = endpoint
-        return self.unless_failing(best, subject) if best.suspicion else best
+        if best.suspicion or best.failing_callers:
+            return self.unless_failing(best, subject)
+        return best
 
     def unless_failing(
         self, best: Item, subject: str, caller: object = "", load: Callable[[Item], int] = _LOAD
@@ -214,7 +232,7 @@ class Balancer(Generic[Item]):
         was_unhealthy, endpoint.is_unhealthy = endpoint.is_unhealthy, not is_healthy
         endpoint.is_responsive = is_responsive
         if is_healthy and was_unhealthy:
-            endpoint.suspicion.clear()
+            endpoint.clear_suspicion()
             self._restore(endpoint)
         elif not is_healthy and not endpoint.is_ejected:
             endpoint.is_ejected = True
@@ -246,9 +264,9 @@ class Balancer(Generic[Item]):
         self._on_restored(endpoint)
 
 
-def trim(table: dict[Any, Any]) -> None:
-    """Forget the oldest entries beyond `REMEMBERED_MAX`."""
-    while len(table) > REMEMBERED_MAX:
+def trim(table: dict[Any, Any], count_max: int = REMEMBERED_MAX) -> None:
+    """Forget the oldest entries beyond ``count_max``."""
+    while len(table) > count_max:
         del table[next(iter(table))]
 
 

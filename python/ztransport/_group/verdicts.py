@@ -21,7 +21,7 @@ from ztransport._errors import (
     ShuttingDown,
 )
 from ztransport._group import health
-from ztransport._group.balancer import FAILURES_MAX, Balancer, trim
+from ztransport._group.balancer import FAILURES_MAX, REMEMBERED_MAX, Balancer, trim
 from ztransport._group.replica import Replica, described
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ def report(
         answered(pool, replica)
         if replica.failures and not is_stream:
             pool.balancer.succeeded(replica)
-        if replica.suspicion:
+        if replica.suspicion or replica.failing_callers:
             _lower_suspicion(replica, subject, caller)
         return
     if health.status_of(error) in health.APPLICATION_STATUSES:
@@ -130,18 +130,20 @@ def _raise_suspicion(
         # Rejections count only in a long run, while another server accepts such calls.
         is_outlier = any(subject not in each.suspicion for each in pool.balancer.healthy)
         weight = (1 if is_outlier else -1) / FAILURES_MAX
-    elif (subject, who) not in suspicion:
+    elif (subject, who) not in replica.failing_callers:
         # The fault may be one caller's, so it takes a second caller to steer all. If each had to
         # find out for itself, a broken server would get all occasional callers.
-        suspicion[subject, who] = weight = 1
+        replica.failing_callers[subject, who] = True
+        weight = 1
     suspicion[subject] = min(max(suspicion.get(subject, 0) + weight, 0), SUSPICION_MAX)
-    trim(suspicion)
+    trim(suspicion, REMEMBERED_MAX // 2)
+    trim(replica.failing_callers, REMEMBERED_MAX // 2)
 
 
 def _lower_suspicion(replica: Replica, subject: str, caller: object) -> None:
     level = replica.suspicion.pop(subject, 0)
     # A caller's recovery ends it, or one caller could raise it again and again.
-    if not replica.suspicion.pop((subject, caller), 0) and level > 1:
+    if not replica.failing_callers.pop((subject, caller), False) and level > 1:
         replica.suspicion[subject] = level - 1
 
 
