@@ -9,6 +9,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
+from ztransport._broker.lanes.groups import _lanes
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 
@@ -152,3 +153,38 @@ async def test_a_stream_that_a_stopping_gateway_has_forwarded_is_not_retry_safe(
         with pytest.raises(zt.ShuttingDown) as caught:
             await anext(stream)
         assert not caught.value.retry_safe
+
+
+def mark_as_hanging(group, address):
+    """Leave the lane as a timeout does while a handler stalls, and return its paths."""
+    paths = _lanes[group].by_broker[0].paths
+    paths.stalled(group._pool.replicas[address], passes_probes=True)
+    return paths
+
+
+async def test_a_late_reply_shows_that_a_gateway_does_not_hang():
+    async with deployed() as (broker, group, _):
+        held = lose_the_first_reply(broker)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(publish, group, "jobs", b"")
+            await until(lambda: held)
+            (used,) = [name for name, one in group.statistics().items() if one.calls_in_flight]
+            paths = mark_as_hanging(group, used)
+            held[0].send(bytes(8))
+        assert not paths.hanging
+
+
+async def test_a_hanging_gateway_that_reconnects_while_the_publisher_is_idle_is_used_again():
+    async with deployed() as (_, group, hops):
+        front = hops[0][1]
+        replica = group._pool.replicas[front.address]
+        while not replica.calls:
+            await publish(group, "jobs", b"")
+        mark_as_hanging(group, front.address)
+        front.cut()
+        await until(lambda: not replica.is_connected)
+        front.restore()
+        await until(lambda: replica.is_connected)
+        before = replica.calls
+        while replica.calls == before:
+            await publish(group, "jobs", b"")

@@ -95,3 +95,15 @@ def test_an_ejected_gateway_beats_a_broken_path_but_not_a_slow_one(is_answered):
     assert [*paths.worse(both)] == ([] if is_answered else [far])
     near.is_connected = False
     assert not paths.worse(both)
+
+
+def test_a_hanging_gateway_is_used_only_while_no_other_reaches_the_broker():
+    paths = Paths()
+    paths.stalled("a", passes_probes=True)
+    compare(paths, 0, a=0.001, b=None, c=0.001)
+    assert paths.excluded() == {"a"}
+    compare(paths, 1, a=0.001, b=None, c=None)
+    assert compare(paths, 2, a=0.001, b=None, c=None) == {"b", "c"}
+    assert not paths.excluded()
+    compare(paths, 3, a=0.001, b=None, c=0.001)
+    assert paths.excluded() == {"a"}

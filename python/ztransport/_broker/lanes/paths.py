@@ -33,7 +33,12 @@ class Paths:
         self.avoided: dict[Replica, float] = {}
         """The gateways that have refused the lane or fallen behind, and since when."""
         self.hanging: set[Replica] = set()
-        """The gateways that pass probes, but let all calls time out. No probe can clear them."""
+        """The gateways that pass probes, but let all calls time out. No probe can clear them.
+
+        The broker's own handler may have been at fault, so they remain the last resort.
+        """
+        self._preferred: set[Replica] = set()
+        """The connected gateways that were not hanging at the last comparison."""
         self._broken: set[Replica] = set()
         """The gateways whose last probe has not reached the broker."""
         self.probed: dict[Replica, float] = {}
@@ -47,7 +52,9 @@ class Paths:
         self.hanging.intersection_update(replicas)
         if len(self.hanging) == len(replicas):  # Then it is the broker's handler that hangs.
             self.hanging.clear()
-        replicas = [one for one in replicas if one not in self.hanging]
+        self._preferred = set(replicas) - self.hanging
+        excluded = self.excluded()
+        replicas = [one for one in replicas if one not in excluded]
         self.avoided = {one: at for one, at in self.avoided.items() if one in replicas}
         self._broken.intersection_update(replicas)
         self.probed = {one: at for one, at in self.probed.items() if now - at < PATIENCE_SECONDS}
@@ -55,6 +62,11 @@ class Paths:
         self.probed.update(dict.fromkeys(due, now))
         self.compared_at = now
         return due
+
+    def excluded(self) -> set[Replica]:
+        """Return the hanging gateways, unless no other reaches the broker."""
+        are_needed = self._preferred and self._preferred <= self._broken
+        return set() if are_needed else self.hanging
 
     def ended(self, replica: Replica, began: float, now: float, *, is_answered: bool) -> None:
         """Note the end of a probe."""
@@ -93,7 +105,7 @@ class Paths:
         An ejected gateway may pass probes and fail calls, so it does not beat a slow path. It beats
         a broken one, because the cause may be its path to another broker.
         """
-        if not (bad := self.hanging.union(self.avoided)):
+        if not (bad := self.excluded().union(self.avoided)):
             return ()
         good = [one for one in replicas if one.is_connected and one not in bad]
         if any(not one.is_ejected for one in good):
