@@ -243,6 +243,11 @@ class Log:
         parts = "the group %s avoids %s until it passes a probe: %s", group, peer, reason
         self._connections.write(logging.WARNING, parts, (group, peer))
 
+    def path_avoided(self, group: str, gateway: str, reason: str) -> None:
+        """Log that a group's publishes for one broker have left a gateway."""
+        parts = "the group %s moves publishes away from %s: %s", group, gateway, reason
+        self._connections.write(logging.WARNING, parts, (group, gateway, "path"))
+
     def restored(self, group: str, peer: str) -> None:
         """Log the end of an ejection: as a warning, so that a log shows both ends or neither."""
         parts = "the group %s uses %s again", group, peer

@@ -188,3 +188,12 @@ async def test_a_hanging_gateway_that_reconnects_while_the_publisher_is_idle_is_
         before = replica.calls
         while replica.calls == before:
             await publish(group, "jobs", b"")
+
+
+async def test_the_log_names_a_gateway_that_has_lost_its_broker(caplog):
+    async with deployed() as (_, group, hops):
+        gateway, front, back = hops[0]
+        back.cut()
+        await until(lambda: gateway.brokers.away)
+        while f"away from {front.address}: the broker is silent" not in caplog.text:
+            await publish(group, "jobs", b"")

@@ -107,3 +107,48 @@ def test_a_hanging_gateway_is_used_only_while_no_other_reaches_the_broker():
     assert not paths.excluded()
     compare(paths, 3, a=0.001, b=None, c=0.001)
     assert paths.excluded() == {"a"}
+
+
+def reasons(paths, gateways, began, *seconds):
+    """Compare two paths like `compare`, the faster first, and return what would be logged."""
+    found = []
+    for gateway, after in zip(paths.compare(gateways, began), seconds, strict=False):
+        now = began + (after or 0.5)
+        paths.ended(gateway, began, now, is_answered=bool(after))
+        found += paths.newly_worse(gateways).values()
+    return found
+
+
+@pytest.fixture
+def gateways():
+    both = [Endpoint("near"), Endpoint("far")]
+    for one in both:
+        one.is_connected = True
+    return both
+
+
+@pytest.mark.parametrize(("seconds", "word"), [(0.1, "slow"), (None, "silent")])
+def test_a_worse_path_is_reported_once_until_it_recovers(gateways, seconds, word):
+    paths = Paths()
+    for began in (0, 3):
+        (reason,) = reasons(paths, gateways, began, 0.001, seconds)
+        assert word in reason
+        assert not reasons(paths, gateways, began + 1, 0.001, seconds)
+        assert not reasons(paths, gateways, began + 2, 0.001, 0.001)
+
+
+@pytest.mark.parametrize("seconds", [(0.001, 0.01), (None, None)])
+def test_neither_jitter_nor_a_paused_broker_is_reported(gateways, seconds):
+    assert not reasons(Paths(), gateways, 0, *seconds)
+
+
+def test_a_small_lag_is_reported_once_it_lasts(gateways):
+    paths = Paths()
+    counts = [len(reasons(paths, gateways, began, 0.001, 0.01)) for began in range(5)]
+    assert counts == [0, 0, 0, 1, 0]
+
+
+def test_a_hanging_gateway_is_reported(gateways):
+    paths = Paths()
+    paths.stalled(gateways[0], passes_probes=True)
+    assert "hanging" in paths.newly_worse(gateways)[gateways[0]]

@@ -25,6 +25,12 @@ PATIENCE_SECONDS: Final = 1.0
 interval of comparisons while no call waits for one.
 """
 
+_SLOW_SECONDS: Final = 0.03
+_LASTING_SECONDS: Final = 3.0
+"""A path that falls behind is logged if its probe is this slow, or its lag this lasting. On a busy
+machine, healthy paths often lose a comparison or two.
+"""
+
 
 class Paths:
     """What a lane's probes have shown."""
@@ -41,6 +47,10 @@ class Paths:
         """The connected gateways that were not hanging at the last comparison."""
         self._broken: set[Replica] = set()
         """The gateways whose last probe has not reached the broker."""
+        self._slow: set[Replica] = set()
+        """The gateways that have lost a comparison by more than scheduling explains."""
+        self._reported: set[Replica] = set()
+        """The gateways that `newly_worse` has returned, and that have not recovered since."""
         self.probed: dict[Replica, float] = {}
         """The start of each outstanding probe."""
         self.compared_at = -math.inf
@@ -57,6 +67,7 @@ class Paths:
         replicas = [one for one in replicas if one not in excluded]
         self.avoided = {one: at for one, at in self.avoided.items() if one in replicas}
         self._broken.intersection_update(replicas)
+        self._slow.intersection_update(self.avoided)
         self.probed = {one: at for one, at in self.probed.items() if now - at < PATIENCE_SECONDS}
         due = [one for one in replicas if one not in self.probed]
         self.probed.update(dict.fromkeys(due, now))
@@ -86,6 +97,8 @@ class Paths:
             self.avoided = dict.fromkeys(self.probed, now) | self.avoided
         if now - began <= 2 * (self._best_ended - self._best_began) + JITTER_SECONDS:
             self.avoided.pop(replica, None)
+        elif now - began > _SLOW_SECONDS or now - self.avoided.get(replica, now) > _LASTING_SECONDS:
+            self._slow.add(replica)
 
     def timed_out(self, replica: Replica) -> None:
         """Give the others a chance if a good path has lost a call: probes miss some faults."""
@@ -111,6 +124,26 @@ class Paths:
         if any(not one.is_ejected for one in good):
             return bad
         return self._broken.intersection(self.avoided) if good else ()
+
+    def newly_worse(self, replicas: Collection[Replica]) -> dict[Replica, str]:
+        """Return the reason for leaving each of the `worse` gateways, once until it recovers."""
+        self._reported &= self.hanging.union(self.avoided)
+        reasons = {one: self._reason(one) for one in self.worse(replicas)}
+        new = {one: why for one, why in reasons.items() if why and one not in self._reported}
+        self._reported.update(new)
+        return new
+
+    def _reason(self, replica: Replica) -> str | None:
+        if replica in self.excluded():
+            return "a publish handler is hanging, there or at the broker: only probes get replies"
+        if replica in self.probed:
+            return None
+        if replica in self._broken:
+            is_broker_up = self._best_ended >= self.avoided[replica]
+            return "the broker is silent or unreachable on this path" if is_broker_up else None
+        if replica in self._slow:
+            return "this path is slow: the broker replies much sooner through another gateway"
+        return None
 
     def seconds_behind(self, replica: Replica, active_at: float) -> float:
         """Return for how long the broker has answered elsewhere since a path was last active."""
