@@ -97,6 +97,12 @@ SITUATIONS = {name: situation for name, (situation, _) in TABLE.items()} | {
     "long calls in batches": Situation({}, **LONG_CALLS, batch=6),
     "others' long calls": Situation({}, **LONG_CALLS, foreign=0.5),
     "very long calls": Situation({}, workers=1, call_seconds=90, timeout=400, seconds=3_000),
+    "hung while lookups miss": Situation(
+        {BEGIN: State(hangs=True)}, timeout=15, seconds=BEGIN + 15, misses=0.95
+    ),
+    "without its data for long calls": Situation(
+        {BEGIN: State(status=Status.NOT_FOUND)}, call_seconds=8, timeout=60, seconds=300
+    ),
 }
 
 ROWS = [Row(*each) for each in itertools.product([False, True], [1, 2, 3], [0.5, 0.9, 1.2])]

@@ -18,6 +18,7 @@ import ztransport as zt
 from tests.support.virtual_time import Loop, Notifier, Waiter
 from ztransport._core.health import CHECK, NOT_SERVING, SERVING
 from ztransport._core.redial import Backoff
+from ztransport._group.health import status_of
 from ztransport._group.pool import Pool
 from ztransport._group.replica import Target
 from ztransport.edge import Call, Caller, zeebe
@@ -49,6 +50,8 @@ class State(NamedTuple):
     is_stopping: bool = False
     """Whether a server that is down still finishes the calls that it has accepted."""
     is_frozen: bool = False
+    hangs: bool = False
+    """Whether calls never end, while checks pass."""
     loses_checks: bool = False
     has_health_service: bool = True
 
@@ -65,6 +68,10 @@ class Situation(NamedTuple):
     """How many calls arrive together."""
     foreign: float = 0.0
     """The share of the load that other programs send, round robin."""
+    misses: float = 0.0
+    """The share of lookups that end with ``NOT_FOUND``, which is then no failure. They begin with
+    the first of the states.
+    """
 
 
 class Row(NamedTuple):
@@ -110,7 +117,7 @@ class Server:
         state = self.state
         if state.is_frozen:
             self._postponed.append((self.receive, waiter, subject, payload))
-        elif subject == CHECK and state.loses_checks:
+        elif state.loses_checks if subject == CHECK else state.hangs:
             pass
         elif subject == CHECK and not state.is_serving:
             is_shed = self._random.random() < state.shed
@@ -338,7 +345,9 @@ def _arrivals(situation, row, callers):
             caller, work = chance.choice("xyz"), chance.uniform(0.5, 1.5) * situation.call_seconds
             caller = str(now) if callers == "many" else caller
             is_foreign = situation.foreign and chance.random() < situation.foreign
-            yield now, None if is_foreign else caller, b"%f" % work
+            may_miss = situation.misses and now > min(situation.states)
+            is_miss = may_miss and chance.random() < situation.misses
+            yield now, None if is_foreign else caller, b"missing" if is_miss else b"%f" % work
             other_at = chance.uniform(0.1, situation.seconds)
             if callers in REJECTED:
                 yield other_at, callers, callers.encode()
@@ -358,8 +367,8 @@ def simulate(front, situation, row, callers, arrivals=None):
         began, counted = loop.now(), outcome if caller and caller not in REJECTED else ignored
         try:
             await (request if caller else foreign)(caller, payload, situation.timeout)
-        except zt.Error:
-            counted.failed += 1
+        except zt.Error as error:
+            counted.failed += not (situation.misses and status_of(error) == Status.NOT_FOUND)
         counted.calls += 1
         counted.seconds += loop.now() - began
 

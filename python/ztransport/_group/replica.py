@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -44,6 +45,8 @@ class Replica(Endpoint):
         self.check: health.Check | None = None
         """The health check that is outstanding, on any of the replica's connections."""
         self.activity = health.Activity()
+        self.rejecting_since = math.inf
+        """When the latest run of rejections began; infinite once a success has interrupted it."""
         self.is_pending = True
         """Whether the replica's first dial, or its first since a lost connection, is still running.
         """

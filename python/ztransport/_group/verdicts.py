@@ -5,6 +5,7 @@ Groups, publishers and the edge only report here, and then read the verdict from
 
 from __future__ import annotations
 
+import math
 import time
 from abc import ABC, abstractmethod
 from contextlib import suppress
@@ -128,7 +129,9 @@ def _raise_suspicion(
     suspicion, weight = replica.suspicion, 0.0
     if health.status_of(error) in _REJECTIONS and not pool.is_shared:
         # Rejections count only in a long run, while another server accepts such calls.
-        is_outlier = any(subject not in each.suspicion for each in pool.balancer.healthy)
+        if subject not in suspicion or replica.rejecting_since == math.inf:
+            replica.rejecting_since = pool.now()
+        is_outlier = _is_accepted_elsewhere(pool, replica, subject)
         weight = (1 if is_outlier else -1) / FAILURES_MAX
     elif (subject, who) not in replica.failing_callers:
         # The fault may be one caller's, so it takes a second caller to steer all. If each had to
@@ -140,7 +143,20 @@ def _raise_suspicion(
     trim(replica.failing_callers, REMEMBERED_MAX // 2)
 
 
+def _is_accepted_elsewhere(pool: ReplicaSet, replica: Replica, subject: str) -> bool:
+    """Whether a server answers calls, and does not reject the subject as ``replica`` does.
+
+    A hung server rejects nothing either, so it takes an answer. One with long calls answers
+    rarely, so an older answer counts too if it came well into the run of rejections.
+    """
+    since = min(pool.now() - health.ANSWER_SECONDS, replica.rejecting_since + health.ANSWER_SECONDS)
+    others = (each for each in pool.balancer.healthy if subject not in each.suspicion)
+    return any(each.activity.answered_at > since for each in others)
+
+
 def _lower_suspicion(replica: Replica, subject: str, caller: object) -> None:
+    if subject in replica.suspicion:
+        replica.rejecting_since = math.inf
     level = replica.suspicion.pop(subject, 0)
     # A caller's recovery ends it, or one caller could raise it again and again.
     if not replica.failing_callers.pop((subject, caller), False) and level > 1:
