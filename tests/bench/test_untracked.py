@@ -74,13 +74,14 @@ Path("journal").write_text("the trial's")
     assert not before.folder.exists()
 
 
-def test_a_link_in_the_revision_does_not_lead_a_copy_outside(tmp_path):
+def test_no_copy_goes_where_the_revision_has_a_file_or_a_link_to_the_outside(tmp_path):
     (outside := tmp_path / "outside").mkdir()
     Path("config").symlink_to(outside)
-    committed("read('config/key')", "key")
-    git("rm", "config")
+    committed("read('config/key'), read('keys/key')", "key", ["keys"])
+    git("rm", "config", "keys")
+    write(Path("keys/key"), "secret")
     write(Path("config/key"), "secret")
-    assert doubts() == {"unequal_files": ["config/key"]}
+    assert doubts() == {"unequal_files": ["config/key", "keys/key"]}
     assert not list(outside.iterdir())
 
 

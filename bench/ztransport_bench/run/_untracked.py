@@ -26,16 +26,20 @@ def lend(new: Handler, checkout: Checkout) -> list[str]:
     """
     used = (file for file in _used(new, checkout) if not checkout.counterpart(file).exists())
     wanted = [file for file in used if not (is_extension(file) or _is_storage(file, new))]
-    lent = []
-    for file in _git.untracked(wanted, only_ignored=True):
-        copy = checkout.counterpart(file)
-        # A symbolic link in the revision may lead anywhere, also into the user's own files.
-        if copy.resolve().is_relative_to(checkout.earlier):
-            copy.resolve().parent.mkdir(parents=True, exist_ok=True)
-            copy.touch(0o600)
-            shutil.copyfile(file, copy)
-            lent.append(os.path.relpath(file, checkout.current))
-    return sorted(lent)
+    ignored = _git.untracked(wanted, only_ignored=True)
+    lent = [file for file in ignored if _can_create(checkout.counterpart(file), checkout)]
+    for file in lent:
+        copy = checkout.counterpart(file).resolve()
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        copy.touch(0o600)
+        shutil.copyfile(file, copy)
+    return sorted(os.path.relpath(file, checkout.current) for file in lent)
+
+
+def _can_create(copy: Path, checkout: Checkout) -> bool:
+    """In place of a folder, the revision may have a file, or a link into the user's own files."""
+    is_blocked = any(folder.is_file() for folder in copy.parents)
+    return not is_blocked and copy.resolve().is_relative_to(checkout.earlier)
 
 
 def unequal(earlier: Handler, new: Handler, checkout: Checkout) -> list[str]:
