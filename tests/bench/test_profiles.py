@@ -69,9 +69,11 @@ profiler = Profiler(lambda module, _: module == "__main__")
 profiler.attach()
 calls_back(), has_lambda(), waits()
 seconds = profiler.take_seconds()
+sys.setprofile(None)
 with cProfile.Profile() as own:
-    Profiler(lambda *_: True).attach()
+    (second := Profiler(lambda *_: True)).attach()
     waits()
+assert second.is_displaced == (sys.version_info < (3, 12))
 assert waits.__code__ in [one.code for one in own.getstats()]
 print(json.dumps(sorted(seconds, key=seconds.get)[-2:]))
 """

@@ -50,7 +50,8 @@ class Profiler:
 
     def __init__(self, is_own: Callable[[str, Path], bool]) -> None:
         self._is_own = is_own
-        self._threads: list[_Thread] = []
+        self._main = _Thread(self._identify)
+        self._threads = [self._main]
         self._known: dict[int, tuple[Key, str, CodeType]] = {}
         self.places: dict[str, Key] = {}
         """Where each owner is defined."""
@@ -60,13 +61,17 @@ class Profiler:
     def attach(self) -> None:
         """Profile the calling thread, unless the program has a profiler of its own there."""
         if sys.getprofile() is None:
-            self._begin_thread()
+            sys.setprofile(self._main.note)
+
+    @property
+    def is_displaced(self) -> bool:
+        """Whether the program's own profiler has had that thread since `clear`."""
+        return not any(edge.calls for edge in list(self._main.edges.values()))
 
     def _begin_thread(self, *event: Any) -> None:
         thread = _Thread(self._identify)
         self._threads.append(thread)
-        if event:
-            thread.note(*event)
+        thread.note(*event)
         sys.setprofile(thread.note)
 
     def _identify(self, frame: FrameType) -> tuple[Key, str, CodeType]:

@@ -87,7 +87,7 @@ class Result:
         names = ["{name} ({file}:{line})".format_map(one) for one in profile["grown"]]
         unsure = "The profiles single out none of your functions."
         yield f"CPU time grew most in {words.listed(names)}." if names else unsure
-        yield "Profiles: {} and {}.".format(*(run.path / _pairs.PROFILE for run in self.runs))
+        yield f"See {_pairs.PROFILE} and {_pairs.BEFORE}/{_pairs.PROFILE} in the run's folder."
 
     def refusals(self) -> list[str]:
         """Count each side's messages without a result; empty if neither had any."""

@@ -57,6 +57,6 @@ def _obey(profiler: Profiler, reply: Reply) -> None:
         command, *arguments = json.loads(line)
         if command == CLEAR:
             profiler.clear()
-        elif command == SAVE and (stats := profiler.stats()):
-            Path(*arguments).write_bytes(marshal.dumps(stats))
+        elif command == SAVE and not profiler.is_displaced:
+            Path(*arguments).write_bytes(marshal.dumps(profiler.stats()))
         reply({"seconds": profiler.take_seconds(), "places": profiler.places.copy()})
