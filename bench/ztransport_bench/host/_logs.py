@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from ztransport.cli._terminal import printable
-
 TAIL_BYTES = 65_536
 LINES_MAX = 12
 LINE_CHARACTERS_MAX = 400
@@ -24,6 +22,9 @@ def tail(file: Path) -> str:
 
 def last_lines(text: str) -> list[str]:
     """Return the last lines without repetitions or control characters."""
+    # `make bench` imports this module to find the proxies while the library still compiles.
+    from ztransport.cli._terminal import printable
+
     lines = [line.expandtabs() for line in COLOUR.sub("", text).splitlines() if line.strip()]
     distinct = reversed(dict.fromkeys(reversed(lines[-LINES_MAX:])))
     return [printable(_shortened(line)) for line in distinct]
