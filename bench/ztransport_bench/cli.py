@@ -376,13 +376,14 @@ def _report(run: record.Run, csv: Path | None, *, verbose: bool, as_json: bool =
     summary = statistics.summarise(run)
     if csv is not None:
         export.write_csv(csv, summary)
+    pair = _pair.of(run, summary)
     if as_json:
         decided = decision.as_json(decision.decide(summary))
-        change = {"change": pair.figures()} if (pair := _pair.of(run, summary)) else {}
+        change = {"change": pair.figures()} if pair else {}
         typer.echo(json.dumps({**summary.as_json(), "decision": decided, **change}, indent=1))
     else:
-        typer.echo(_pair.answer_of(run, summary))
-        if verbose and (pair := _pair.of(run, summary)):
+        typer.echo(_pair.answer_with(pair, summary))
+        if verbose and pair:
             typer.echo(f"\n{grid_text(pair.table(is_verbose=True))}\n\n{_pair.ONE_SIDE}")
         if verbose:
             typer.echo(f"\n{details(summary)}\n")

@@ -141,8 +141,13 @@ def of(run: Run, summary: Summary) -> Result | None:
 
 def answer_of(run: Run, summary: Summary) -> Answer:
     """Summarise any run. With `--before`, the change replaces the costs of the variants."""
+    return answer_with(of(run, summary), summary)
+
+
+def answer_with(found: Result | None, summary: Summary) -> Answer:
+    """Like `answer_of`, for a caller that has compared the sides already."""
     usual = answer.of(summary)
-    if (found := of(run, summary)) is None:
+    if found is None:
         return usual
     old, new = (one.manifest for one in found.runs)
     caption = f"Before: {_side(old, new)}. Now: {_side(new, old)}. Brackets hold the 95 % interval."
@@ -150,7 +155,7 @@ def answer_of(run: Run, summary: Summary) -> Answer:
     budget = (
         usual.recommendation.removeprefix(rejections).lstrip() if new.get("p99_budget_s") else ""
     )
-    is_only_earlier = found.refusals() and not _pairs.refusals(run.windows)[0]
+    is_only_earlier = found.refusals() and not _pairs.refusals(found.runs[1].windows)[0]
     outcomes = [] if is_only_earlier else answer._outcomes(summary, summary.scenes)
     return replace(
         usual,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import chain
 
 from ztransport_bench.analysis import _reasons
@@ -80,7 +80,7 @@ def _of_capacity(decision: Decision) -> Iterator[str]:
         yield from _capacities.limit(decision, name)
     if evidence.sweep._steps:
         yield from _capacities.shares(decision)
-        yield from map(words.capitalised, _exposed(evidence.choice, evidence.choice.exposed))
+        yield from map(words.capitalised, _exposed(evidence.choice))
         yield from _ruled_out(decision)
     elif has_verdict:
         yield from _costs(decision)
@@ -164,7 +164,7 @@ def _costs(decision: Decision) -> Iterator[str]:
         if sentences := list(_additions(sweep, scene, best[0], subject)):
             yield from sentences
             break
-    yield from map(words.capitalised, _exposed(evidence.choice, evidence.choice.exposed))
+    yield from map(words.capitalised, _exposed(evidence.choice))
 
 
 def _additions(sweep: Sweep, scene: Scene, chosen: str, subject: str) -> Iterator[str]:
@@ -202,8 +202,8 @@ def _further_costs(sweep: Sweep, scene: Scene, chosen: str, rivals: list[str]) -
             yield f"{rival} adds {cpu.amount} µs of CPU time ({cpu.share})."
 
 
-def _exposed(choice: Choice, names: Sequence[str]) -> Iterator[str]:
-    for name in names:
+def _exposed(choice: Choice) -> Iterator[str]:
+    for name in choice.exposed:
         cost = SIMILAR.get(choice.findings[name], SIMILAR[INCONCLUSIVE])
         yield f"{words.way(name)} {cost}, but leaves the hop to the broker unencrypted."
 

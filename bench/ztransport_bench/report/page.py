@@ -10,7 +10,6 @@ from typing import NamedTuple
 import jinja2
 from matplotlib.figure import Figure
 
-from ztransport_bench.analysis import _pairs
 from ztransport_bench.analysis.decision import Decision, decide
 from ztransport_bench.analysis.record import Record, Run, write_whole
 from ztransport_bench.analysis.statistics import Scene, Summary
@@ -69,14 +68,15 @@ def build(run: Run, summary: Summary) -> Path:
 
 def render(run: Run, summary: Summary) -> str:
     """Render a run's HTML report as a string."""
-    found = _pair.answer_of(run, summary)
+    pair = _pair.of(run, summary)
+    found = _pair.answer_with(pair, summary)
     tables, evidence = list(found.sections), found.decision._evidence
     # With `--before`, whatever compares variants would show one side as if it were both.
-    if earlier := _pairs.earlier_side(run):
-        drawn = [*_timelines(earlier, "before"), *_timelines(run, "now")]
+    if pair:
+        drawn = [*_timelines(pair.runs[0], "before"), *_timelines(run, "now")]
     else:
         drawn = [*_charts(summary, found.decision), *_timelines(run)]
-    if len(evidence.sweep.rates) > 1 and not (found.decision.capacity or earlier):
+    if len(evidence.sweep.rates) > 1 and not (found.decision.capacity or pair):
         tables.append(answer.Section(_capacities.p99_by_rate(evidence)))
     return _filled(
         "page",
@@ -86,9 +86,9 @@ def render(run: Run, summary: Summary) -> str:
         uncompared=[text for text in found.sentences if text == _comparison_sentences.UNCOMPARED],
         charts=drawn,
         tables=[answer.Section(part, text) for grid, text in tables for part in _split(grid)],
-        topologies={} if earlier else _topologies(summary),
-        grpc=None if earlier else _grpc(summary),
-        side=_pair.ONE_SIDE if earlier else "",
+        topologies={} if pair else _topologies(summary),
+        grpc=None if pair else _grpc(summary),
+        side=_pair.ONE_SIDE if pair else "",
         sections=[_section(summary, scene) for scene in summary.scenes],
         manifest=summary.manifest,
         reproduce=conditions.command(summary.manifest),

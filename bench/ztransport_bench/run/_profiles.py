@@ -70,8 +70,7 @@ def _loaded(session: Session, spec: Asked) -> list[Measured]:
 
 
 def _server(session: Session, spec: Asked) -> Role:
-    programs = session.stack(spec.variant).programs
-    server = programs["backend" if spec.work.via == "gateway" else "broker"]
+    server = session.stack(spec.variant)._broker_of(spec.work.via)
     assert isinstance(server, Role)  # only proxies are not
     return server
 

@@ -359,7 +359,7 @@ class Agent:
             return None
         cores = self._site.cores(variant)
         reading = cpu.read(pids, {cores[role] for role in pids})
-        broker = self._stack(variant).programs.get(BACKEND if entry == "gateway" else "broker")
+        broker = self._stack(variant)._broker_of(entry)
         if isinstance(broker, UserServer):
             reading.cpu_ns["broker"] = broker.tree.cpu_ns()
         return replace(reading, cores=cores)

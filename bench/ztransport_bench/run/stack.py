@@ -127,6 +127,9 @@ class Stack:
         working = {role: pids for role, pids in self.pids.items() if role not in idle}
         return {"broker" if role == BACKEND else role: pids for role, pids in working.items()}
 
+    def _broker_of(self, entry: str) -> Program | None:
+        return self.programs.get(BACKEND if entry == "gateway" else "broker")
+
     def start_server(self, site: Site, role: str, host: str, broker: Endpoint | None) -> Endpoint:
         """Start a broker, or a gateway in front of one. Raises BenchError, OSError."""
         if role not in self._launched:
