@@ -118,6 +118,12 @@ def test_a_process_logs_its_fallbacks_once(version, safe_mode, expected, logged,
     assert expected in line
 
 
+def test_the_remedy_names_the_newest_tested_trio_by_number(monkeypatch):
+    monkeypatch.setattr(trio_internals, "TESTED_VERSIONS", {"0.9.0", "0.10.0"})
+    _, remedy = trio_fallbacks.explain()
+    assert remedy.endswith("trio==0.10.0")
+
+
 @pytest.mark.parametrize("use", ["task reuse", "polling"])
 def test_an_exception_in_a_self_test_is_only_a_fallback(use, logged, monkeypatch):
     def fail(*_):
