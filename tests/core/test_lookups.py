@@ -19,18 +19,22 @@ standard_loops = pytest.mark.parametrize(
 )
 
 
+def limit_shared_threads(backend, count):
+    if backend.name == "trio":
+        trio.to_thread.current_default_thread_limiter().total_tokens = count
+    else:
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(count))
+
+
 @asynccontextmanager
 async def shared_threads_busy(backend):
+    limit_shared_threads(backend, 1)
     if backend.name == "trio":
-        limiter = trio.to_thread.current_default_thread_limiter()
-        limiter.total_tokens = 1
-        async with limiter:
+        async with trio.to_thread.current_default_thread_limiter():
             yield
         return
     is_over = threading.Event()
-    loop = asyncio.get_running_loop()
-    loop.set_default_executor(ThreadPoolExecutor(1))
-    job = loop.run_in_executor(None, is_over.wait)
+    job = asyncio.get_running_loop().run_in_executor(None, is_over.wait)
     try:
         yield
     finally:
@@ -63,6 +67,7 @@ async def test_abandoned_lookups_count_against_the_limit_of_threads(backend, mon
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     monkeypatch.setattr("ztransport._backends.asyncio.LOOKUPS_MAX", 1)
     monkeypatch.setattr("ztransport._backends.trio_threads.THREADS_MAX", 1)
+    limit_shared_threads(backend, 1)
     for _ in range(5):
         async with backend.tasks() as tasks:
             cancel = tasks.start(lambda: running().look_up("hung.test", 1))
@@ -73,6 +78,29 @@ async def test_abandoned_lookups_count_against_the_limit_of_threads(backend, mon
     has_recovered.set()
     await running().look_up("next.test", 1)
     assert hung == ["hung.test", "next.test"]
+
+
+@standard_loops
+async def test_a_program_that_allows_more_threads_gets_as_many_lookups(backend, monkeypatch):
+    all_running = threading.Barrier(50, timeout=HANG_SECONDS)
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: [all_running.wait()])
+    limit_shared_threads(backend, all_running.parties)
+    async with backend.tasks() as tasks:
+        for _ in range(all_running.parties - 1):
+            tasks.start(lambda: running().look_up("slow.test", 1))
+        assert await running().look_up("slow.test", 1)
+
+
+@pytest.mark.parametrize("known", ["broker.test", b"broker.test"], ids=["str", "bytes"])
+async def test_under_trio_a_replaced_getaddrinfo_may_expect_str_or_bytes(known, monkeypatch):
+    def getaddrinfo(host, *_):
+        if host != known:
+            raise socket.gaierror(socket.EAI_NONAME, "unknown")
+        return ["found"]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    assert await trio.socket.getaddrinfo("broker.test", 1) == ["found"]
+    assert await running().look_up("broker.test", 1) == ["found"]
 
 
 @standard_loops

@@ -40,7 +40,9 @@ until none is left would never finish.
 """
 
 LOOKUPS_MAX: Final = 32
-"""Limit of one loop's threads for name lookups, including those whose callers have given up."""
+"""Limit of one loop's threads for name lookups, unless the program has set a larger default
+executor. An abandoned lookup counts until it returns.
+"""
 
 _resolvers: WeakValueDictionary[asyncio.AbstractEventLoop, Loader] = WeakValueDictionary()
 """Each loop's threads for lookups. An entry lasts while one runs, even if all nodes have closed."""
@@ -125,7 +127,9 @@ async def _getaddrinfo(host: str, port: int, **hints: int) -> list[Any]:
 async def getaddrinfo_in_thread(host: str, port: int, **hints: int) -> list[Any]:
     """Resolve a name outside the loop's executor, where it would wait behind the program's jobs."""
     loop = asyncio.get_running_loop()
-    resolver = _resolvers.setdefault(loop, Loader("ztransport-resolver", LOOKUPS_MAX))
+    executor = getattr(loop, "_default_executor", None)  # asyncio has no getter.
+    count_max = max(LOOKUPS_MAX, getattr(executor, "_max_workers", 0))
+    resolver = _resolvers.setdefault(loop, Loader("ztransport-resolver", count_max))
     return await resolver.run(_names.blocking_lookup(host, port, hints))
 
 

@@ -21,7 +21,7 @@ def is_defined_in(function: object, package: str) -> bool:
     return module.partition(".")[0] == package
 
 
-def blocking_lookup(host: str, port: int, hints: dict[str, int]) -> Callable[[], list[Any]]:
+def blocking_lookup(host: str | bytes, port: int, hints: dict[str, int]) -> Callable[[], list[Any]]:
     """Return the call of `socket.getaddrinfo` for a thread to make."""
     # Pass the hints by position, as both loops do to a program's replacement of that function.
     rest = [hints.get(name, 0) for name in ("family", "type", "proto", "flags")]

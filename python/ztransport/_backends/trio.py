@@ -129,8 +129,17 @@ async def _getaddrinfo(host: str, port: int, **hints: int) -> list[Any]:
     # whereas the standard library's IDNA 2003 can yield another host.
     if is_ip(host) or not host.isascii() or _has_custom_resolver() or not is_real_time():
         return await trio.socket.getaddrinfo(host, port, **hints)
-    find = _names.blocking_lookup(host, port, hints)
-    return await _lookups.run(find, abandon_on_cancel=True)
+    return await _lookups.run(_look_up_blocking, host, port, hints, abandon_on_cancel=True)
+
+
+def _look_up_blocking(host: str, port: int, hints: dict[str, int]) -> list[Any]:
+    """Make Trio's two calls, as a replacement of `socket.getaddrinfo` may answer only one."""
+    try:
+        return _names.blocking_lookup(host, port, {**hints, "flags": socket.AI_NUMERICHOST})()
+    except socket.gaierror as error:
+        if error.errno != socket.EAI_NONAME:
+            raise
+    return _names.blocking_lookup(host.encode(), port, hints)()
 
 
 def _has_custom_resolver() -> bool:

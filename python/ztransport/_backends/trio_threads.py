@@ -14,7 +14,9 @@ Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
 THREADS_MAX: Final = 40
-"""Limit of each `Threads` in one Trio run. An abandoned call counts until it returns."""
+"""Limit of each `Threads` in one Trio run, unless the program has raised Trio's default limiter
+above it. An abandoned call counts until it returns.
+"""
 
 
 class Threads:
@@ -38,6 +40,8 @@ class Threads:
         if limiter is None:
             limiter = trio.CapacityLimiter(THREADS_MAX)
             self._limiter.set(limiter)
+        default = trio.to_thread.current_default_thread_limiter()
+        limiter.total_tokens = max(THREADS_MAX, default.total_tokens)
         return await trio.to_thread.run_sync(
             function, *arguments, abandon_on_cancel=abandon_on_cancel, limiter=limiter
         )
