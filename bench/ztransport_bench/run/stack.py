@@ -115,8 +115,8 @@ class Stack:
             named = f"{role.replace('_', ' ')} {program.title}" if is_proxy else program.title
             if program.ended is not None:
                 return f"{named} {program.ended}"
-            known, now = set(self.pids[role]), set(tree_of(self.pids[role][0]))
-            if known != now and is_proxy:
+            known = set(self.pids[role])
+            if is_proxy and known != (now := set(tree_of(self.pids[role][0]))):
                 gone, new = len(known - now), len(now - known)
                 return f"{named}: {gone} of its processes ended and {new} began"
         return None
