@@ -12,6 +12,7 @@ import asyncio, contextlib, sqlite3, trio
 db = sqlite3.connect(":memory:")
 db.execute("create table orders (id primary key not null)")
 seen = set()
+pause = lambda seconds: trio.sleep(seconds)
 
 @contextlib.asynccontextmanager
 async def on_trio(node):
@@ -42,9 +43,26 @@ def fails_once(message, errors=[OSError("cold cache")]):
 
 async def wraps_errors(message):
     try:
-        await trio.sleep(0.001)
+        await pause(0.001)
     except Exception:
         raise OSError("no database") from None
+
+async def query():
+    await asyncio.sleep(0.001)
+
+async def retries(message):
+    for _ in range(3):
+        with contextlib.suppress(Exception):
+            return await query()
+    raise OSError("no database")
+
+async def falls_back(message):
+    with contextlib.suppress(Exception):
+        return await trio.sleep(0.001)
+    return b"unavailable"
+
+async def awaits_nothing(message):
+    return b""
 """
 
 
@@ -88,5 +106,18 @@ def test_a_servicer_is_no_handler_even_where_replies_are_discarded():
         tried("handler", "on_trio", pattern="publish")
 
 
-def test_the_event_loop_is_found_although_the_code_wraps_its_errors():
-    assert tried("handler", "wraps_errors").custom.handler.loop == "trio"
+@pytest.mark.parametrize(
+    ("name", "pattern", "loop"),
+    [
+        ("wraps_errors", "request", "trio"),
+        ("retries", "cluster", "asyncio"),
+        ("falls_back", "request", "trio"),
+    ],
+)
+def test_the_event_loop_is_found_although_the_code_catches_its_errors(name, pattern, loop):
+    assert tried("handler", name, pattern=pattern).custom.handler.loop == loop
+
+
+def test_a_modules_imports_do_not_choose_the_event_loop_of_a_handler(tmp_path):
+    (tmp_path / "mine.py").write_text(CODE.replace("import asyncio,", "import"))
+    assert tried("handler", "awaits_nothing").custom.handler.loop == "asyncio"

@@ -284,10 +284,11 @@ class _Process:
         if job.handler.loop:
             return [job.handler.loop]
         prefers_trio = job.is_cluster or not (job.method or _is_async(self._function))
-        if job.method:  # A start-up on the wrong loop may take long, or leave a lock behind.
-            names = getattr(inspect.unwrap(self._function), "__globals__", {})
-            if ("trio" in names) != ("asyncio" in names):
-                prefers_trio = "trio" in names
+        # On the wrong loop, code may catch the error, take long to start, or leave a lock behind.
+        module = getattr(inspect.unwrap(self._function), "__globals__", {})
+        names = module if job.method else user_code._names_in_coroutines(self._function)
+        if ("trio" in names) != ("asyncio" in names):
+            prefers_trio = "trio" in names
         return ["trio", "asyncio"] if prefers_trio else ["asyncio", "trio"]
 
     async def _try(self, loop: str, samples: Iterator[bytes]) -> None:

@@ -10,6 +10,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 from ztransport_bench.host import _opened_files
 from ztransport_bench.plan._checkout import INSTALLED
@@ -78,6 +79,18 @@ def digest() -> str:
     for root in roots:
         facts.update(f"{one.relative_to(root)} {_content(one)}" for one in _sources(root))
     return hashlib.sha256(ascii(sorted(facts)).encode()).hexdigest()
+
+
+def _names_in_coroutines(function: Callable[..., object]) -> set[str]:
+    """Return the names that an ``async def`` uses, itself or through global ones that it names."""
+    names = set[str]()
+    functions: list[Any] = [function]
+    for one in map(inspect.unwrap, functions):
+        if inspect.iscoroutinefunction(one) and hasattr(one, "__globals__"):
+            new = {*one.__code__.co_names} - names
+            names |= new
+            functions += filter(inspect.isfunction, map(one.__globals__.get, sorted(new)))
+    return names
 
 
 def _facts(*, with_modules: bool) -> dict[str, object]:
