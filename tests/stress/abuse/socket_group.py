@@ -25,6 +25,8 @@ class SocketGroup:
     def add(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         self._selector.register(sock, selectors.EVENT_READ, time.monotonic())
+        # Opening all sockets can take longer than the server's timeout for the first ones.
+        self._poll(0)
 
     def sockets(self) -> list[socket.socket]:
         """Return the sockets that the server has not closed yet."""
@@ -41,8 +43,11 @@ class SocketGroup:
                 if tick is not None:
                     tick(ticks)
                 continue
-            for key, _ in self._selector.select(due):
-                self._read(key)
+            self._poll(due)
+
+    def _poll(self, seconds: float) -> None:
+        for key, _ in self._selector.select(seconds):
+            self._read(key)
 
     def _read(self, key: selectors.SelectorKey) -> None:
         sock = key.fileobj
