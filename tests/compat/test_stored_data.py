@@ -369,3 +369,18 @@ def test_a_stored_comparison_of_two_versions_keeps_its_verdict_and_exit_codes(st
     for threshold, code in wanted["gates"]:
         gate = ztransport("bench", "compare", *sides, "--metric", "cpu", "--threshold", threshold)
         assert gate.returncode == code
+
+
+@releases_with("causes")
+def test_a_stored_comparison_names_its_lent_files_and_the_function_that_grew(stored, expected):
+    text = str(answer(load(stored / "pair")))
+    assert [name for name in expected["causes"] if name not in text] == []
+
+
+@releases_with("rejections")
+def test_a_stored_run_of_rejections_alone_confirms_no_rate(stored, expected):
+    runs = load(stored / "rejections")
+    decision = answer(runs).decision
+    assert sum(runs["rejected"]) == expected["rejections"]
+    assert (decision.recommended, decision.sustained_rate) == ((), None)
+    assert decision.ruled_out["tls"].cause == "rejects"

@@ -61,7 +61,8 @@ def test_a_test_that_expects_an_error_names_its_class():
         r"raises\((\w+\.)*(Error|Exception|BaseException)\b.*\):( +#.*)?$", re.MULTILINE
     )
     texts = tree.texts(".py").items()
-    assert not [name for name, text in texts if name.startswith("tests/") and pattern.search(text)]
+    own = re.compile(r"tests/(?!compat/programs-)")  # A release's programs are never adapted.
+    assert not [name for name, text in texts if own.match(name) and pattern.search(text)]
 
 
 def test_an_error_words_a_requirement_with_must():
