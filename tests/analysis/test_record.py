@@ -277,3 +277,22 @@ def test_a_number_out_of_range_makes_only_its_line_unreadable(tmp_path, number):
     line = json.dumps(window()).replace('"seconds": 1.0', f'"seconds": {number}')
     (run.path / "windows.jsonl").write_text(f"{line}\n")
     assert open_run(run.path).lost == (1,)
+
+
+def altered(value):
+    """Yield copies of a JSON value, each with one part removed or replaced."""
+    yield from (None, True, False, 0, 1, -1, 1.0, 0.5, "", "x", [], {})
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield {name: one for name, one in value.items() if name != key}
+            yield from (value | {key: other} for other in altered(inner))
+    elif isinstance(value, list) and value:
+        yield from ([other, *value[1:]] for other in altered(value[0]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("schema", "valid"), [("window", window()), ("manifest", manifest())])
+def test_the_fast_validator_accepts_nothing_that_the_schema_refuses(schema, valid):
+    accepted = [one for one in altered(valid) if not record._schema_violation(schema, one)]
+    assert accepted
+    assert [one for one in accepted if not record._validator(schema).is_valid(one)] == []

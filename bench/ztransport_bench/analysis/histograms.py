@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import functools
+import math
 import struct
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
@@ -45,6 +46,8 @@ two is divided into 2^10 slots.
 """
 SLOTS = ((VALUE_NS_MAX.bit_length() - HALF_BITS) << HALF_BITS) + (1 << HALF_BITS)
 VARINT_BYTES_MAX = 8
+_CACHED_MAX = 1_024
+"""The decoded histograms that are kept: the statistics of one load read each several times."""
 
 Numbers = npt.NDArray[np.int64]
 
@@ -56,8 +59,12 @@ class Histogram:
     most 0.1 % above the exact one.
     """
 
-    def __init__(self, counts: Numbers) -> None:
-        self._counts = counts
+    def __init__(self, counts: Numbers, slots: Numbers | None = None) -> None:
+        """Take the positive counts of some ascending `slots`, or else the count of every slot."""
+        # Storage is sparse, because a short window occupies only a few dozen slots.
+        self._slots = np.flatnonzero(counts) if slots is None else slots
+        self._counts = counts[self._slots] if slots is None else counts
+        self._total = int(self._counts.sum())
 
     @classmethod
     def of(cls, values: Iterable[int]) -> Histogram:
@@ -75,20 +82,18 @@ class Histogram:
         if steps.size and steps.min() < -SLOTS:
             raise ValueError("no histogram: a value is more than an hour")
         widths = np.where(steps < 0, -steps, 1)  # a negative number is a run of empty slots
-        slots = np.cumsum(widths) - widths
         counted = steps > 0
-        if slots[counted].size and slots[counted].max() >= SLOTS:
+        slots = widths.cumsum()[counted] - 1
+        if slots.size and slots[-1] >= SLOTS:
             raise ValueError("no histogram: a value is more than an hour")
-        counts = np.zeros(SLOTS, np.int64)
-        counts[slots[counted]] = steps[counted]
-        return cls(counts)
+        return cls(steps[counted], slots)
 
     def encode(self) -> bytes:
         """Write HdrHistogram's V2 encoding, compressed."""
         numbers, end = bytearray(), 0
-        for slot in map(int, np.flatnonzero(self._counts)):
+        for slot, count in zip(self._slots.tolist(), self._counts.tolist(), strict=True):
             numbers += _varint(end - slot) if slot > end else b""
-            numbers += _varint(int(self._counts[slot]))
+            numbers += _varint(count)
             end = slot + 1
         header = HEADER.pack(COOKIE, len(numbers), 0, DIGITS, 1, VALUE_NS_MAX, 1.0)
         body = zlib.compress(header + numbers)
@@ -97,11 +102,11 @@ class Histogram:
     @property
     def count(self) -> int:
         """The number of recorded values."""
-        return int(self._counts.sum())
+        return self._total
 
     def merge(self, other: Histogram) -> Histogram:
         """Return a new histogram that counts the values of both."""
-        return Histogram(self._counts + other._counts)
+        return Histogram(_dense_sum(self, other))
 
     def value_at(self, quantile: float) -> int:
         """Return a quantile in nanoseconds, or 0 if the histogram is empty.
@@ -114,19 +119,27 @@ class Histogram:
         """Return `value_at` of every one of `quantiles`."""
         if not all(0 <= one <= 1 for one in quantiles):
             raise ValueError(f"a quantile must be 0 to 1, not {quantiles}")
-        below = np.cumsum(self._counts)
-        if not below[-1]:
+        if not self._total:
             return [0] * len(quantiles)
-        ranks = np.maximum(np.ceil(np.asarray(quantiles) * below[-1]), 1)
-        return [int(one) for one in _upper_bounds(np.searchsorted(below, ranks))]
+        ranks = [max(1, math.ceil(quantile * self._total)) for quantile in quantiles]
+        slots = self._slots.take(self._counts.cumsum().searchsorted(ranks), mode="clip")
+        return [int(bound) for bound in _upper_bounds(slots)]
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Histogram) and np.array_equal(self._counts, other._counts)
+        return isinstance(other, Histogram) and np.array_equal(_dense_sum(self), _dense_sum(other))
 
     __hash__ = None  # type: ignore[assignment]
 
     def __repr__(self) -> str:
         return f"<Histogram of {self.count} values, in ns>"
+
+
+def _dense_sum(*parts: Histogram) -> Numbers:
+    """Add histograms up, and return the count of every slot."""
+    counts = np.zeros(SLOTS, np.int64)
+    for part in parts:
+        counts[part._slots] += part._counts
+    return counts
 
 
 def _upper_bounds(slots: Numbers) -> Numbers:
@@ -189,13 +202,18 @@ def decoded(window: Mapping[str, Any], kind: str) -> Histogram | None:
     if not text:
         return None
     try:
-        found = Histogram.decode(base64.b64decode(text, validate=True))
+        found = _from_base64(text)
     except ValueError as error:
         place = f"block {window['block']}, {window['variant']}, {window['workload']}"
         raise BenchError(
             f"the {kind} histogram of {place} cannot be read ({error}): restore the record"
         ) from None
     return found if found.count else None
+
+
+@functools.lru_cache(_CACHED_MAX)
+def _from_base64(text: str) -> Histogram:
+    return Histogram.decode(base64.b64decode(text, validate=True))
 
 
 def encoded(found: Histogram | None) -> str | None:
@@ -205,9 +223,8 @@ def encoded(found: Histogram | None) -> str | None:
 
 def merged(found: Iterable[Histogram | None]) -> Histogram | None:
     """Merge histograms, skipping None; return None if there is none."""
-    known = (one for one in found if one is not None)
-    first = next(known, None)
-    return first and functools.reduce(Histogram.merge, known, first)
+    known = [one for one in found if one is not None]
+    return Histogram(_dense_sum(*known)) if known else None
 
 
 def by_generation(
@@ -228,7 +245,7 @@ def resampled(
     `weights` has a row per resample and a column per histogram in `parts`. The result has an array
     per quantile in `shares`, with NaN for an empty resample.
     """
-    present = {number: one._counts for number, one in enumerate(parts) if one is not None}
+    present = {number: _dense_sum(one) for number, one in enumerate(parts) if one is not None}
     slots = np.flatnonzero(sum(present.values()))
     below = np.array([np.cumsum(counts[slots]) for counts in present.values()], np.float64)
     # einsum instead of a matrix product: that would start BLAS threads, which keep spinning

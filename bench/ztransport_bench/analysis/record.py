@@ -273,9 +273,9 @@ def _parsed(text: bytes) -> Record | None:
 
 def _float(text: str) -> float:
     """Parse a JSON number. Raises ValueError if it could overflow a report's arithmetic."""
-    if not (size := abs(float(text))) <= NUMBER_MAX or 0 < size < 1 / NUMBER_MAX:
+    if not (size := abs(number := float(text))) <= NUMBER_MAX or 0 < size < 1 / NUMBER_MAX:
         raise ValueError(f"{text} is out of range")
-    return float(text)
+    return number
 
 
 def _int(text: str) -> int:
@@ -311,6 +311,9 @@ def _require_valid(schema: str, found: Record) -> None:
 
 def _schema_violation(schema: str, found: Record) -> str | None:
     """Describe the first schema violation in one short line; None if there is none."""
+    with contextlib.suppress(ValueError):
+        _compiled(schema)(found)
+        return None
     error = next(_validator(schema).iter_errors(found), None)
     if error is None:
         return None
@@ -319,15 +322,23 @@ def _schema_violation(schema: str, found: Record) -> str | None:
 
 
 @functools.cache
-def _validator(schema: str) -> Any:
-    import jsonschema  # slow to import, and only run directories need it
+def _compiled(schema: str) -> Any:
+    """Return a fast validator. It knows only draft 7, so the schemas may use no later assertion."""
+    import fastjsonschema  # only run directories need it
 
-    text = (
-        resources.files("ztransport_bench.analysis")
-        .joinpath("schemas", f"{schema}.json")
-        .read_text()
-    )
-    return jsonschema.Draft202012Validator(json.loads(text))
+    return fastjsonschema.compile(_schema(schema), use_default=False)
+
+
+@functools.cache
+def _validator(schema: str) -> Any:
+    import jsonschema  # slow to import and to run, so it sees only what `_compiled` refuses
+
+    return jsonschema.Draft202012Validator(_schema(schema))
+
+
+def _schema(name: str) -> Any:
+    file = resources.files("ztransport_bench.analysis").joinpath("schemas", f"{name}.json")
+    return json.loads(file.read_text())
 
 
 def _with_newline(line: bytes) -> bytes:
