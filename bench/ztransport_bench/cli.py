@@ -339,8 +339,7 @@ def _run(job: Job, *, verbose: bool) -> None:
         done = job._run_in_terminal(
             progress, lambda begun: progress.preview(lambda: _provisional(begun))
         )
-        # Reading the record back would validate each window again, which takes seconds.
-        _report(record.Run(done.path, done.manifest, done.windows), job.csv, verbose=verbose)
+        _report(*job.analysis.of(done), job.csv, verbose=verbose)
     except (KeyboardInterrupt, HostLost) as error:
         # The report raises BenchError for an unfinished run, or for one without a record yet.
         with suppress(BenchError):
@@ -367,13 +366,19 @@ def report_command(
     run = record.open_run(directory)
     if p99 is not None:
         run.manifest["p99_budget_s"] = budget(p99)
-    _report(run, csv, as_json=as_json, verbose=verbose)
+    _report(run, statistics.summarise(run), csv, as_json=as_json, verbose=verbose)
 
 
-def _report(run: record.Run, csv: Path | None, *, verbose: bool, as_json: bool = False) -> None:
+def _report(
+    run: record.Run,
+    summary: statistics.Summary,
+    csv: Path | None,
+    *,
+    verbose: bool,
+    as_json: bool = False,
+) -> None:
     from ztransport_bench.report import page  # it loads matplotlib
 
-    summary = statistics.summarise(run)
     if csv is not None:
         export.write_csv(csv, summary)
     pair = _pair.of(run, summary)

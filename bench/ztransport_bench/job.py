@@ -9,9 +9,9 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis import _live, statistics
 from ztransport_bench.analysis.decision import decide, next_sustained_rate
-from ztransport_bench.analysis.record import Run, RunDirectory
+from ztransport_bench.analysis.record import RunDirectory
 from ztransport_bench.analysis.sweep import sweep_of
 from ztransport_bench.host import _logs
 from ztransport_bench.host.errors import BenchError, _WrongProtocol
@@ -44,6 +44,7 @@ class Job:
         self._port = settings.count("port", 0, PORT_MAX) or 0
         self.asserted: Sequence[tuple[str, str]] = ()
         """The workloads and variants whose p99 a test may assert, recommended or not."""
+        self.analysis = _live.Analysis()
         self._log = ""
         """The end of the server's standard error, for the caller to print even after a failure.
         It may hold secrets, so it is in no record.
@@ -66,6 +67,7 @@ class Job:
                 provisional=provisional,
                 planned=new,
                 checks=self._checks,
+                analysis=self.analysis,
             )
 
     def _fetch_log(self, hosts: Hosts) -> None:
@@ -111,19 +113,19 @@ class Job:
         """Yield what needs sustained load. The caller records each before it takes the next."""
         if not self.profile.checks_tail:
             return
-        summary = _summary(record)
+        _, summary = self.analysis.of(record)
         further_targets = len(self.profile.targets[1:])
         for _ in range(CHECKS_MAX + further_targets):
             if not (found := decide(summary)._evidence).to_check:
                 break
             yield found.sweep.workload, *found.to_check[0]
-            summary = _summary(record)
+            _, summary = self.analysis.of(record)
         for workload, variant in self.asserted:
             for _ in range(CHECKS_MAX if self.profile.is_ladder else 0):
                 if not (rate := _near_capacity(summary, workload, variant)):
                     break
                 yield workload, variant, rate
-                summary = _summary(record)
+                _, summary = self.analysis.of(record)
             scene = sweep_of(summary, workload).stated
             if scene and scene.rate and (costs := scene.of(variant)) and not costs.unbroken:
                 yield workload, variant, scene.rate
@@ -151,9 +153,3 @@ def _near_capacity(summary: statistics.Summary, workload: str, variant: str) -> 
     if trials is None or len(trials.sustained) >= CHECKS_MAX:
         return None
     return next_sustained_rate(trials)
-
-
-def _summary(record: RunDirectory) -> statistics.Summary:
-    """Summarise a run whose blocks are all measured, as its report will."""
-    complete = {**record.manifest, "complete": True}
-    return statistics.summarise(Run(record.path, complete, record.windows))

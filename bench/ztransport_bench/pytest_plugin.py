@@ -494,12 +494,11 @@ def _selected(session: pytest.Session, own: dict[str, Any]) -> Job:
 
 
 def _measure(job: Job, progress: Callable[[str], None]) -> Measurement:
-    from ztransport_bench.analysis import record, statistics
+    from ztransport_bench.analysis.record import open_run
     from ztransport_bench.host.errors import BenchError
     from ztransport_bench.report import export, page
 
-    run = record.open_run(job.run(progress).path)
-    summary = statistics.summarise(run)
+    run, summary = job.analysis.of(open_run(job.run(progress).path))
     if job.csv is not None:
         export.write_csv(job.csv, summary)
     try:

@@ -3,11 +3,13 @@
 import html
 import json
 import random
+from unittest import mock
 
 import pytest
 
 from tests.support.bench_runs import manifest, window
 from ztransport_bench import answer, cli, load
+from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import RunDirectory, open_run
 from ztransport_bench.report import compare
 from ztransport_bench.report.page import render
@@ -155,3 +157,10 @@ def test_every_doubt_stands_beside_the_verdict_and_no_chart_shows_one_side(tmp_p
     shown = render(runs.run, runs.summary())
     assert f'<p class="recommendation">{html.escape(text)}</p>' in shown
     assert "<svg" not in shown
+
+
+def test_a_report_and_its_page_analyse_each_side_once(tmp_path):
+    compared(tmp_path, {})
+    with mock.patch.object(statistics, "summarise", wraps=statistics.summarise) as spy:
+        assert cli.main(["report", str(tmp_path)]) == 0
+    assert [call.args[0].path for call in spy.call_args_list] == [tmp_path, tmp_path / "before"]

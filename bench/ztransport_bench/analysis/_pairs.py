@@ -48,12 +48,14 @@ def are_paired(a: Run, b: Run) -> bool:
     return sides == {BEFORE, AFTER} and is_one_run
 
 
-def earlier_side(run: Run) -> Run | None:
-    """Read the record of a run's `--before`; None if it has none. Raises BenchError."""
-    if "pair" not in run.manifest or not (run.path / BEFORE / MANIFEST).exists():
-        return None
-    earlier = open_run(run.path / BEFORE)
-    return earlier if are_paired(earlier, run) else None
+def earlier_side(run: Run, summary: st.Summary) -> tuple[Run, st.Summary] | None:
+    """Read and summarise a run's `--before`; None if it has none. Raises BenchError."""
+    has_record = "pair" in run.manifest and (run.path / BEFORE / MANIFEST).exists()
+    if has_record and not summary._earlier:
+        earlier = open_run(run.path / BEFORE)
+        if are_paired(earlier, run):
+            summary._earlier.append((earlier, st.summarise(earlier)))
+    return next(iter(summary._earlier), None)
 
 
 def changes(title: str, sides: Sequence[Side], *, with_cpu: bool) -> Iterator[Change]:

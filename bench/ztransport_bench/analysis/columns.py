@@ -85,7 +85,10 @@ class Runs(Mapping[str, Column]):
 def load(path: Path | str) -> Runs:
     """Load a stored benchmark run as a table of numpy columns. Raises BenchError."""
     run = open_run(Path(path))
-    summary = st.summarise(run)
+    return _of(run, st.summarise(run))
+
+
+def _of(run: Run, summary: Summary) -> Runs:
     scenes = {(scene.workload, scene.load, scene.rate): scene for scene in summary.scenes}
     steps, long = (filter(kind, run.windows) for kind in (_staircase.is_step, _tails.is_unbroken))
     windows = [*st.measured(run), *steps, *long]

@@ -293,6 +293,8 @@ class Summary:
     """The sustained loads at rates that no scene has, each for one variant."""
     background_share: float = 0.0
     """The part of the user's server's CPU time that fell between windows; 0 if that is ordinary."""
+    _earlier: list[tuple[Run, Summary]] = field(default_factory=list, repr=False, compare=False)
+    """The cache of `_pairs.earlier_side`, which every output of a run with `--before` needs."""
 
     def as_json(self) -> dict[str, Any]:
         """Return the summary as dictionaries and lists, ready for JSON.
@@ -303,7 +305,7 @@ class Summary:
             [*self.scenes, *self._checks],
             key=lambda one: _scene_order(self.manifest, one.workload, one.load, one.rate),
         )
-        return asdict(replace(self, scenes=scenes), dict_factory=_public)
+        return asdict(replace(self, scenes=scenes, _earlier=[]), dict_factory=_public)
 
 
 def _public(fields: list[tuple[str, Any]]) -> dict[str, Any]:

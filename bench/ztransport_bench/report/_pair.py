@@ -134,9 +134,9 @@ def between(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Result
 
 def of(run: Run, summary: Summary) -> Result | None:
     """Compare a run with its `--before`; None if it had none. Raises BenchError."""
-    if (earlier := _pairs.earlier_side(run)) is None:
+    if (earlier := _pairs.earlier_side(run, summary)) is None:
         return None
-    return between((earlier, run), (st.summarise(earlier), summary))
+    return between((earlier[0], run), (earlier[1], summary))
 
 
 def answer_of(run: Run, summary: Summary) -> Answer:

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import psutil
 
-from ztransport_bench.analysis import _pairs, _regressions, statistics
+from ztransport_bench.analysis import _live, _pairs, _regressions, statistics
 from ztransport_bench.analysis._changes import Change
 from ztransport_bench.analysis._pairs import AFTER, BEFORE
 from ztransport_bench.analysis._reasons import DEARER
-from ztransport_bench.analysis.record import MANIFEST, WINDOWS, Record, Run, RunDirectory, open_run
+from ztransport_bench.analysis.record import MANIFEST, WINDOWS, Record, RunDirectory, open_run
 from ztransport_bench.host import _git
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan._before import Before
@@ -87,9 +87,11 @@ class Pair:
         self.update()
         self.earlier.finish()
 
-    def explain(self, session: Session, tell: Callable[[str], None]) -> None:
+    def explain(
+        self, session: Session, tell: Callable[[str], None], analysis: _live.Analysis
+    ) -> None:
         """Profile both sides if the new one is dearer. A failure leaves the records complete."""
-        if (cpu := self._cpu_if_dearer()) is None:
+        if (cpu := self._cpu_if_dearer(analysis)) is None:
             return
         tell("profiling both sides")
         spec = replace(self._latest[cpu.variant], rate=self._profiled_rate())
@@ -100,11 +102,13 @@ class Pair:
         with suppress(BenchError):
             self._new.update(pair=self._sides[AFTER] | {"profile": found})
 
-    def _cpu_if_dearer(self) -> Change | None:
+    def _cpu_if_dearer(self, analysis: _live.Analysis) -> Change | None:
         """Return the change in CPU time that goes with the verdict "dearer"; None for another."""
-        old, new = (Run(one.path, one.manifest, one.windows) for one in (self.earlier, self._new))
-        summaries = statistics.summarise(old), statistics.summarise(new)
-        changes = list(_regressions.changes_of((old, new), summaries, lambda _: ""))
+        new, summary = analysis.of(self._new)
+        if (earlier := _pairs.earlier_side(new, summary)) is None:
+            return None
+        old, old_summary = earlier
+        changes = list(_regressions.changes_of((old, new), (old_summary, summary), lambda _: ""))
         found = _pairs.conclude((old, new), changes)
         if found.cost != DEARER or found.change is None:
             return None

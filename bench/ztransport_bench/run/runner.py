@@ -10,6 +10,7 @@ from itertools import chain, groupby, pairwise
 from pathlib import Path
 
 from ztransport_bench.analysis import _background, statistics, validity
+from ztransport_bench.analysis._live import Analysis
 from ztransport_bench.analysis.record import Record, RunDirectory, timestamp
 from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.plan import variants
@@ -51,6 +52,7 @@ def run(
     provisional: Shown = lambda _: None,
     planned: Record | None = None,
     checks: Checks = lambda _: (),
+    analysis: Analysis | None = None,
 ) -> RunDirectory:
     """Measure a profile into a directory, or resume what an earlier run left there.
 
@@ -92,7 +94,7 @@ def run(
             measuring.pair.finish()
         record.finish()
         if measuring.pair:
-            measuring.pair.explain(session, tell)
+            measuring.pair.explain(session, tell, analysis or Analysis())
         return record
 
 
