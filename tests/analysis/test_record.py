@@ -15,6 +15,7 @@ from tests.support.full_disk import full_disk
 from ztransport_bench.analysis import record
 from ztransport_bench.analysis.record import MANIFEST, WINDOWS, RunDirectory, open_run
 from ztransport_bench.host.processes import BenchError
+from ztransport_bench.run.manifest import differs
 
 ONE_LINE = r"^[^\n]*{}[^\n]*$"
 
@@ -296,3 +297,9 @@ def test_the_fast_validator_accepts_nothing_that_the_schema_refuses(schema, vali
     accepted = [one for one in altered(valid) if not record._schema_violation(schema, one)]
     assert accepted
     assert [one for one in accepted if not record._validator(schema).is_valid(one)] == []
+
+
+def test_another_version_is_named_before_the_defaults_that_it_changed():
+    old = manifest(blocks=9) | {"environment": {"packages": {"ztransport": "0.9.0"}}}
+    new = manifest(blocks=6) | {"environment": {"packages": {"ztransport": "0.10.0"}}}
+    assert differs(old, new).startswith("begun with ztransport 0.9.0, not 0.10.0")

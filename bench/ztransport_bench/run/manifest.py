@@ -229,6 +229,9 @@ def differs(old: Record, new: Record) -> str | None:
     """Explain why `new` cannot resume the run `old`, with the remedy; None if it can."""
     if old["complete"]:
         return "this run is complete: look at it with ztransport bench report"
+    # This comes before the settings: with other defaults, no command would resume the run.
+    if cause := _other_version(old["environment"], new["environment"]):
+        return f"begun with {cause}: install that version again"
     as_before = f"resume it with `{old['command']}`"
     if new["seed"] not in (None, old["seed"]):
         return f"begun with seed {old['seed']}, not {new['seed']} (--seed): {as_before}"
@@ -253,6 +256,13 @@ def differs(old: Record, new: Record) -> str | None:
     return next(
         (f"begun with another {one.replace('_', ' ')}: restore that" for one in changed), None
     )
+
+
+def _other_version(old: Record, new: Record) -> str | None:
+    was, now = (one.get("packages", {}).get("ztransport") for one in (old, new))
+    if was and was != now:
+        return f"ztransport {was}, not {now}"
+    return None
 
 
 def _machines(manifest: Record) -> Record:
