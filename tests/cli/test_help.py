@@ -6,6 +6,7 @@ from importlib import import_module
 import pytest
 
 from ztransport import cli
+from ztransport.cli import app
 
 SERVERS = ("broker", "gateway", "edge", "request")
 GROUPS = [group.name for group in cli.app.registered_groups]
@@ -74,3 +75,11 @@ def test_help_on_a_wide_terminal_names_every_option_in_two_screens(help_of, monk
     short = help_of(command, "--help")
     assert set(re.findall(r"--[\w-]+", short)) >= described(help_of(command, "--help-all"))
     assert len(short.splitlines()) <= 48
+
+
+@pytest.mark.parametrize("group", ["access", "audit", "certs", "tls", "tokens", "users"])
+def test_a_list_of_commands_cuts_no_description_off(group, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    app([group, "-h"], standalone_mode=False)
+    _, commands = capsys.readouterr().out.split("Commands:")
+    assert "..." not in commands

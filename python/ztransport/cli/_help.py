@@ -28,6 +28,10 @@ class GroupedCommand(TyperCommand):
         """Add ``--help-all`` as the last help flag: typer names the option after the first."""
         return [*sorted(super().get_help_option_names(ctx)), _HELP_ALL]
 
+    def get_short_help_str(self, limit: int = 0) -> str:  # noqa: ARG002
+        """Return the whole first sentence, which a list of commands wraps. typer would cut it."""
+        return super().get_short_help_str(len(self.help or ""))
+
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Note whether the full help is wanted: typer does not report which flag was used."""
         ctx.meta[_HELP_ALL] = _HELP_ALL in args
