@@ -21,8 +21,8 @@ from typing import Annotated, Any, cast
 import typer
 from typer.core import TyperGroup
 
-from ztransport.cli._help import GroupedCommand
 from ztransport_bench import proxies
+from ztransport_bench._arguments import Command
 from ztransport_bench.analysis import coverage, decision, record, statistics
 from ztransport_bench.diagnostics import doctor, wiretap
 from ztransport_bench.host.errors import BenchError, InvalidMeasurement
@@ -55,7 +55,7 @@ app = typer.Typer(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
-    context_settings={"max_content_width": 200},
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 200},
 )
 
 
@@ -103,7 +103,7 @@ def _bench(_help_all: Annotated[bool, HELP_ALL] = False) -> None:
 
 
 # ruff: disable[ARG001] The options reach `Settings` through the context.
-@app.command("run", cls=GroupedCommand)
+@app.command("run", cls=Command)
 def run_command(
     context: typer.Context,
     *,
@@ -144,7 +144,7 @@ def run_command(
         ),
     ] = None,
     method: Annotated[
-        Texts,
+        Text,
         _option(
             "NAME",
             "Subject or unary package.Service/Method of a servicer or target (default: echo).",
@@ -297,7 +297,6 @@ def run_command(
 ) -> None:
     """Measure your workload or the presets. Repeat it to resume a stopped run."""
     given = {name: one for name, one in context.params.items() if name not in ("config", "verbose")}
-    given["method"] = _last_method(method) if method else None
     settings = (Settings() if config is None else read(config)).changed(
         {name: one for name, one in given.items() if one not in ((), [])}
     )
@@ -305,18 +304,6 @@ def run_command(
 
 
 # ruff: enable[ARG001]
-
-
-def _last_method(methods: Sequence[str]) -> str:
-    """Warn of a repeated `--method`. It is no error, because scripts may override one that way."""
-    last = methods[-1]
-    if others := ", ".join(name for name in dict.fromkeys(methods) if name != last):
-        typer.echo(
-            f"ztransport: warning: --method {others} is left out, because a run calls only the "
-            f"last one, {last}: measure each in a run of its own",
-            err=True,
-        )
-    return last
 
 
 def _command(arguments: Sequence[str]) -> str:
@@ -354,10 +341,12 @@ def _provisional(begun: record.RunDirectory) -> str:
     return f"\n{provisional.text(run)}\n"
 
 
-@app.command("report")
+@app.command("report", cls=Command)
 def report_command(
     directory: Annotated[Path, typer.Argument(help="The folder that bench run wrote.")],
-    as_json: Annotated[bool, typer.Option("--json", help="Print the numbers as JSON.")] = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print the numbers as JSON.", rich_help_panel=FILES)
+    ] = False,
     csv: Csv = None,
     verbose: Verbose = False,
     p99: P99 = None,
@@ -397,7 +386,7 @@ def _report(
         raise InvalidMeasurement(fault)
 
 
-@app.command("compare")
+@app.command("compare", cls=Command)
 def compare_command(
     before: Annotated[Path, typer.Argument(metavar="A", help="The run to compare with.")],
     after: Annotated[Path, typer.Argument(metavar="B", help="The new run.")],
@@ -418,9 +407,10 @@ def compare_command(
     ] = None,
     html: Annotated[Path | None, _option("FILE", "Also write the comparison as a page.")] = None,
 ) -> None:
-    """Show two runs side by side, also of different machines, and fail on a regression.
+    """Show two runs side by side, and fail on a regression.
 
-    It also fails, with 3, if a variant of A is missing or broken in B, or loses messages.
+    They may be of different machines. It also fails, with 3, if a variant of A is missing or broken
+    in B, or loses messages.
     """
     found = compare.of(record.open_run(before), record.open_run(after), threshold, metric or ())
     typer.echo(found)
@@ -436,19 +426,19 @@ def compare_command(
 
 @app.command("list")
 def list_command() -> None:
-    """Show the profiles, variants and workloads, and which proxies are on this machine."""
+    """List the profiles, variants, workloads and proxies."""
     typer.echo(listing.text())
 
 
 @app.command("env")
 def env_command() -> None:
-    """Print the machine, versions and proxies that results depend on, as JSON."""
+    """Print the machine, versions and proxies as JSON."""
     typer.echo(json.dumps(listing.surroundings(), indent=1))
 
 
 @app.command("doctor")
 def doctor_command() -> None:
-    """Check this machine for anything that would disturb a measurement."""
+    """Check this machine for what would disturb a measurement."""
     findings = doctor.examine()
     typer.echo(doctor.text(findings))
     if any(finding.level == doctor.SPOILS for finding in findings):
@@ -457,7 +447,7 @@ def doctor_command() -> None:
 
 @app.command("wiretap")
 def wiretap_command() -> None:
-    """Tap each hop between a client and a server, and show which can be read."""
+    """Tap each hop to a server, and show which can be read."""
     tools, missing = proxies.found()
     taps, marker = wiretap.prove(wiretap.possible(tools))
     typer.echo(wiretap.table(taps, marker))

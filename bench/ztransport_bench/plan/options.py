@@ -39,6 +39,8 @@ def changed(
     longer = 1.0 if seconds is None else seconds / (profile.open_s + profile.closed_s)
     if only:
         profile = profile.with_rows(without=())
+    if blocks and blocks > profile.blocks:
+        profile = profile.with_rows(blocks=None)
     if seconds is not None:
         profile = profile.with_rows(closed_s=None, one_round=False)
     return dataclasses.replace(
