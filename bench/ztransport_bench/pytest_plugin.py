@@ -16,6 +16,7 @@ import shlex
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from importlib.util import find_spec
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -47,6 +48,10 @@ _CUT_SHORT = (
     "the sustained load was too short to confirm p99_us, because its messages must fit in memory: "
     "send a folder of files, or lower the rate"
 )
+_NOT_LATENCY = (
+    "pytest-benchmark's table has the time for each message at full load, not latency."
+)
+_NO_PYGAL = "--benchmark-histogram needs pygal: pip install 'pytest-benchmark[histogram]'"
 NO_P99 = "p99_us is None, because a p99 needs 1,000 replies: raise `seconds`, `blocks` or `rate`"
 OF_THE_ID = ("profile", "workload", "variant", "without", "pattern", "rate")
 """The settings that choose a test's workloads and variants, and that name no file."""
@@ -221,6 +226,9 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError(
             f"{FLAG}: workers of pytest-xdist would disturb each other's measurements; add -n 0"
         )
+    can_draw = all(map(find_spec, ("pygal", "pygaljs")))
+    if config.getoption("benchmark_histogram", None) and not can_draw:
+        raise pytest.UsageError(_NO_PYGAL)
     _job(config, {})
     if config.args_source != config.ArgsSource.ARGS and (paths := config.getini(PATHS)):
         config.args = [str(config.rootpath / one) for one in paths]
@@ -308,6 +316,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
             terminalreporter.section("a benchmark that failed")
         if log:
             terminalreporter.write_line(log)
+    if _measured(config) and any(map(config.pluginmanager.has_plugin, PYTEST_BENCHMARK)):
+        terminalreporter.write_line(_NOT_LATENCY)
 
 
 def _print_answer(reporter: pytest.TerminalReporter, found: Measurement) -> None:
