@@ -1,7 +1,7 @@
 """The `ztransport bench` commands, which only parse, call, print and choose an exit code.
 
-Exit code 1 is a regression, 2 a usage or environment error, and 3 an invalid or unfinished
-measurement. The last two are reported in one line with the remedy.
+Exit code 1 is a regression or a failed check, 2 a usage or environment error, and 3 an invalid,
+unfinished or inconclusive measurement. The last two are reported in one line with the remedy.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from typer.core import TyperGroup
 
 from ztransport_bench import proxies
 from ztransport_bench._arguments import Command
-from ztransport_bench.analysis import coverage, decision, record, statistics
+from ztransport_bench.analysis import _gate, coverage, decision, record, statistics
 from ztransport_bench.diagnostics import doctor, wiretap
 from ztransport_bench.host.errors import BenchError, InvalidMeasurement
 from ztransport_bench.host.progress import Progress
 from ztransport_bench.job import Job
 from ztransport_bench.plan import listing, targets
 from ztransport_bench.plan.settings import Settings, budget, read
-from ztransport_bench.report import _pair, compare, details, export, provisional
+from ztransport_bench.report import _check, _pair, compare, details, export, provisional
 from ztransport_bench.report.markdown import grid_text
 from ztransport_bench.run import manifest
 from ztransport_bench.run.hosts import HostLost
@@ -81,6 +81,12 @@ Verbose = Annotated[
     bool, typer.Option("--verbose", "-v", help="Print every table.", rich_help_panel=FILES)
 ]
 P99 = Annotated[Text, _option("TIME", "Latency budget for the recommendation, such as 5ms.", LOAD)]
+_Check = Annotated[
+    bool,
+    typer.Option(
+        "--check", help="Exit with 1 if the run fails, or 3 if unsure.", rich_help_panel=LOAD
+    ),
+]
 Csv = Annotated[Path | None, _option("FILE", "Also write the figures as CSV.", FILES)]
 
 
@@ -131,7 +137,7 @@ def run_command(
         Text,
         _option(
             "MODULE:FUNCTION",
-            "Sync or async function that the server runs for each message (default: echo).",
+            "Function run for each message (default: echo).",
             WORKLOAD,
         ),
     ] = None,
@@ -139,7 +145,7 @@ def run_command(
         Text,
         _option(
             "MODULE:FUNCTION",
-            "Function or async context manager that sets up the node or gRPC server it is given.",
+            "Function that sets up your node or gRPC server.",
             WORKLOAD,
         ),
     ] = None,
@@ -190,6 +196,7 @@ def run_command(
         Text, _option("COUNT", "Client connections (default: 1, or 64 in a cluster).", LOAD)
     ] = None,
     p99: P99 = None,
+    check: _Check = False,
     in_flight: Annotated[
         Text,
         _rare(
@@ -296,11 +303,12 @@ def run_command(
     verbose: Verbose = False,
 ) -> None:
     """Measure your workload or the presets. Repeat it to resume a stopped run."""
-    given = {name: one for name, one in context.params.items() if name not in ("config", "verbose")}
+    own = ("config", "verbose", "check")
+    given = {name: one for name, one in context.params.items() if name not in own}
     settings = (Settings() if config is None else read(config)).changed(
         {name: one for name, one in given.items() if one not in ((), [])}
     )
-    _run(Job(settings, _command(sys.argv[1:])), verbose=verbose)
+    _run(Job(settings, _command(sys.argv[1:])), verbose=verbose, check=check)
 
 
 # ruff: enable[ARG001]
@@ -319,14 +327,14 @@ def _command(arguments: Sequence[str]) -> str:
     return shlex.join(words)
 
 
-def _run(job: Job, *, verbose: bool) -> None:
+def _run(job: Job, *, verbose: bool, check: bool) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         progress = Progress()
         done = job._run_in_terminal(
             progress, lambda begun: progress.preview(lambda: _provisional(begun))
         )
-        _report(*job.analysis.of(done), job.csv, verbose=verbose)
+        _report(*job.analysis.of(done), job.csv, verbose=verbose, check=check)
     except (KeyboardInterrupt, HostLost) as error:
         # The report raises BenchError for an unfinished run, or for one without a record yet.
         with suppress(BenchError):
@@ -350,12 +358,14 @@ def report_command(
     csv: Csv = None,
     verbose: Verbose = False,
     p99: P99 = None,
+    *,
+    check: _Check = False,
 ) -> None:
     """Print the result of a run, and rebuild its page."""
     run = record.open_run(directory)
     if p99 is not None:
         run.manifest["p99_budget_s"] = budget(p99)
-    _report(run, statistics.summarise(run), csv, as_json=as_json, verbose=verbose)
+    _report(run, statistics.summarise(run), csv, as_json=as_json, verbose=verbose, check=check)
 
 
 def _report(
@@ -364,6 +374,7 @@ def _report(
     csv: Path | None,
     *,
     verbose: bool,
+    check: bool,
     as_json: bool = False,
 ) -> None:
     from ztransport_bench.report import page  # it loads matplotlib
@@ -382,6 +393,10 @@ def _report(
         if verbose:
             typer.echo(f"\n{details(summary)}\n")
         typer.echo(f"Page: {page.build(run, summary)}")
+    if check:
+        result, line = _check.of(summary, pair)
+        typer.echo(line, err=as_json)
+        raise typer.Exit({_gate.PASSED: 0, _gate.FAILED: REGRESSION}.get(result, INVALID))
     if fault := coverage.fault(summary):
         raise InvalidMeasurement(fault)
 

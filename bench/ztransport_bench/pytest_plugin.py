@@ -48,9 +48,7 @@ _CUT_SHORT = (
     "the sustained load was too short to confirm p99_us, because its messages must fit in memory: "
     "send a folder of files, or lower the rate"
 )
-_NOT_LATENCY = (
-    "pytest-benchmark's table has the time for each message at full load, not latency."
-)
+_NOT_LATENCY = "pytest-benchmark's table has the time for each message at full load, not latency."
 _NO_PYGAL = "--benchmark-histogram needs pygal: pip install 'pytest-benchmark[histogram]'"
 NO_P99 = "p99_us is None, because a p99 needs 1,000 replies: raise `seconds`, `blocks` or `rate`"
 OF_THE_ID = ("profile", "workload", "variant", "without", "pattern", "rate")

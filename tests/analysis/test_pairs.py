@@ -164,3 +164,18 @@ def test_a_report_and_its_page_analyse_each_side_once(tmp_path):
     with mock.patch.object(statistics, "summarise", wraps=statistics.summarise) as spy:
         assert cli.main(["report", str(tmp_path)]) == 0
     assert [call.args[0].path for call in spy.call_args_list] == [tmp_path, tmp_path / "before"]
+
+
+@pytest.mark.parametrize(
+    ("new", "options", "code"),
+    [
+        ({}, [], 0),
+        ({"cpu_us": 90}, [], 0),
+        ({"cpu_us": 110}, [], 1),
+        ({"cpu_us": 50, "rejected": 20}, [], 3),
+        ({}, ["--p99=1s"], 3),  # too few samples
+    ],
+)
+def test_a_check_fails_a_dearer_change_and_passes_no_doubtful_one(tmp_path, new, options, code):
+    compared(tmp_path, new)
+    assert cli.main(["report", str(tmp_path), "--json", "--check", *options]) == code

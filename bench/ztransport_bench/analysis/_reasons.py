@@ -22,6 +22,7 @@ MORE_CPU, EXPOSED = "more CPU time", "plaintext inner hop"
 UNCHECKED, NOT_OFFERED = "no sustained load", "rate not offered"
 RIVAL_UNSURE, CUT_SHORT = "a cheaper variant may fit", "sustained load too short"
 CAPACITY = "above its capacity"  # that rate
+OUTDONE = (MORE_CPU, EXPOSED, LESS_CAPACITY)  # The variant works, but loses to a better one.
 
 
 @dataclass(frozen=True, slots=True)

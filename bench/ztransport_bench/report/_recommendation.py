@@ -31,8 +31,6 @@ from ztransport_bench.report import (
 EXPOSED = "with plaintext behind it"
 SIMILAR = {TIE: "needs about the same CPU time", INCONCLUSIVE: "may need more or less CPU time"}
 TOO_LITTLE = "No recommendation: too little was measured."
-SAID_ELSEWHERE = (_reasons.MORE_CPU, _reasons.EXPOSED, _reasons.LESS_CAPACITY)
-"""The causes that the sentences on costs and the table of capacities already show."""
 
 
 def text(summary: Summary, decision: Decision) -> str:
@@ -242,7 +240,7 @@ def _ruled_out(decision: Decision) -> Iterator[str]:
         named = [
             f"{words.way(name)} ({words.reason(reason)}){_source(decision._evidence, name, reason)}"
             for name, reason in reasons.items()
-            if reason.cause not in SAID_ELSEWHERE
+            if reason.cause not in _reasons.OUTDONE  # The costs and capacities show those.
         ]
         yield from [f"{opening} {'; '.join(named)}."] if named else ()
 

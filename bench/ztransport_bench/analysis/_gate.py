@@ -1,0 +1,113 @@
+"""Reduces a run's decision to the outcome of `--check`: passed, failed or inconclusive."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from ztransport_bench.analysis import _reasons, coverage
+from ztransport_bench.analysis._reasons import Reason
+from ztransport_bench.analysis.decision import Decision, _by_status, _rejected_share
+from ztransport_bench.analysis.intervals import INCONCLUSIVE
+from ztransport_bench.analysis.statistics import Summary
+
+PASSED, FAILED = "passed", "failed"
+RECORD, LOSSES, REJECTIONS, CHANGE, LOAD = "record", "losses", "rejections", "change", "load"
+"""What an outcome can rest on."""
+
+
+class Outcome(NamedTuple):
+    """A result, what it rests on, and the variants that show it. One that passed has no reason."""
+
+    result: str
+    basis: str
+    variants: Mapping[str, Reason | None] = {}
+    rate: float | None = None
+
+
+def of(summary: Summary, decision: Decision, change: str | None) -> Outcome:
+    """Judge a run. `change` is the verdict of `--before`. A failure outweighs any doubt."""
+    if not summary.manifest["complete"]:
+        return Outcome(INCONCLUSIVE, RECORD)
+    order = FAILED, INCONCLUSIVE, PASSED
+    return min(_outcomes(summary, decision, change), key=lambda one: order.index(one.result))
+
+
+def _outcomes(summary: Summary, decision: Decision, change: str | None) -> Iterator[Outcome]:
+    load = _of_load(summary, decision)
+    if names := _with_failed_messages(summary, load.rate or 0):
+        yield Outcome(FAILED, LOSSES, dict.fromkeys(names, Reason(_reasons.FAILED)))
+    if _rejected_share(decision):
+        yield Outcome(FAILED, REJECTIONS)
+    if coverage.fault(summary):
+        yield Outcome(INCONCLUSIVE, RECORD)
+    if "pair" in summary.manifest:
+        results = {_reasons.DEARER: FAILED, INCONCLUSIVE: INCONCLUSIVE}
+        yield Outcome(results.get(change or INCONCLUSIVE, PASSED), CHANGE)
+    yield load
+
+
+def _with_failed_messages(summary: Summary, rate: float) -> list[str]:
+    """A search for capacity overloads on purpose, so its failures above `rate` do not count."""
+    scenes = [*summary.scenes, *summary._checks]
+    if summary.manifest["scenario"].get("ladder"):
+        scenes = [scene for scene in scenes if (scene.rate or 0) <= rate]
+    return [costs.variant for scene in scenes for costs in scene.costs if costs.failed]
+
+
+def _of_load(summary: Summary, decision: Decision) -> Outcome:
+    """Variants are alternatives, so one must carry the load. Running endpoints all must."""
+    evidence = decision._evidence
+    has_targets = evidence.sweep.has_targets
+    passed, failed, unsure = _candidates(summary, decision)
+    if passed and not (has_targets and (failed or unsure)):
+        rate = evidence.rate
+        if rate is None:
+            rate = _planned_rate(decision, passed)
+        return Outcome(PASSED, LOAD, dict.fromkeys(passed), rate)
+    # All variants run the same handler, so a sustained load that failed leaves no hope for the
+    # others, unless one has passed its own.
+    is_refuted = any(evidence.trials[name].sustained for name in failed)
+    is_refuted &= not any(trials.sustained_rate for trials in evidence.trials.values())
+    if failed and (has_targets or is_refuted or not unsure):
+        return Outcome(FAILED, LOAD, failed, evidence.rate)
+    return Outcome(INCONCLUSIVE, LOAD, unsure, evidence.rate)
+
+
+def _planned_rate(decision: Decision, names: list[str]) -> float | None:
+    sustained = [decision._evidence.trials[name].sustained_rate for name in names]
+    short = [decision.capacity[name].rate for name in names]
+    return min(filter(None, sustained if any(sustained) else short), default=None)
+
+
+def _candidates(
+    summary: Summary, decision: Decision
+) -> tuple[list[str], dict[str, Reason], dict[str, Reason]]:
+    """Divide the variants in question into those that passed, failed, or are inconclusive."""
+    evidence = decision._evidence
+    sweep = evidence.sweep
+    skipped = [key.partition(" ")[0] for key in summary.manifest.get("skipped", {})]
+    names = sweep.candidates([*evidence.trials, *skipped])
+    if not evidence.trials.keys() & names:  # Plaintext does not stand in for a missing proxy.
+        return [], {}, dict.fromkeys(names, Reason(_reasons.NOT_MEASURED))
+    if evidence.rate == 0 and summary.manifest.get("p99_budget_s"):
+        return [], {}, dict.fromkeys(names, Reason(_reasons.NOT_OFFERED))
+    passed, failed, unsure = _decided(decision, names)
+    for name, reason in list(failed.items()):
+        if reason.cause == _reasons.GENERATOR_BEHIND:
+            unsure[name] = failed.pop(name)
+    return passed, failed, unsure
+
+
+def _decided(
+    decision: Decision, names: list[str]
+) -> tuple[list[str], dict[str, Reason], dict[str, Reason]]:
+    evidence = decision._evidence
+    is_encrypted = any(map(evidence.sweep.is_encrypted, names)) and not evidence.sweep.has_targets
+    if evidence.rate is not None and not is_encrypted:  # Plaintext is never recommended.
+        return _by_status(list(evidence.points.values()), evidence.sweep.budget_s)
+    reasons = decision.ruled_out.items()
+    failed = {name: reason for name, reason in reasons if reason.cause not in _reasons.OUTDONE}
+    unsure = dict(decision.inconclusive)
+    working = [name for name in decision.capacity if name not in failed | unsure]
+    return list(decision.recommended) if is_encrypted else working, failed, unsure

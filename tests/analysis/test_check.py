@@ -1,0 +1,91 @@
+"""`--check` passes only what a run has shown, and its last line gives the reason."""
+
+import json
+import shutil
+
+import pytest
+
+from tests.support.bench_budgets import LADDER, NGINX, ONE_RATE, summary_of, unbroken
+from tests.support.tree import ROOT
+from ztransport_bench import cli
+from ztransport_bench.report import _check
+
+TARGETS = {"targets": [{"name": "plain"}, {"name": "tls"}]}
+
+
+def line_of(*arguments, facts=None, **options):
+    summary = summary_of(*arguments, **options)
+    summary.manifest.update(facts or {})
+    return _check.of(summary, None)[1]
+
+
+def test_one_encrypted_variant_within_the_budget_passes():
+    assert line_of({1_000: (1, 1, 9)}, unbroken(1_000)) == (
+        "Check passed: TLS in the process carried 1,000 messages a second with p99 within 5.0 ms."
+    )
+
+
+def test_a_pass_without_sustained_load_says_so():
+    assert line_of(ONE_RATE).endswith(", in short windows.")
+
+
+def test_plaintext_within_the_budget_does_not_stand_in_for_encryption():
+    assert line_of({1_000: (1, 9, 9)}).startswith("Check failed: TLS in the process (p99 9.0 ms)")
+    skipped = {"skipped": {NGINX: "it is not installed"}}
+    assert line_of({1_000: (1,)}, facts=skipped).startswith("Check cannot tell: TLS at nginx")
+
+
+def test_a_pause_under_sustained_load_fails_although_the_other_variants_had_no_such_load():
+    assert line_of(ONE_RATE, unbroken(1_000, 19)).startswith("Check failed: TLS in the process")
+
+
+def test_too_few_blocks_cannot_tell():
+    line = line_of(ONE_RATE, change=lambda one: one | {"block": 0})
+    assert line.startswith("Check cannot tell: TLS in the process (too few blocks")
+
+
+def test_an_unfinished_run_cannot_tell():
+    line = line_of(ONE_RATE, unbroken(1_000), facts={"complete": False})
+    assert line.startswith("Check cannot tell: the run is not finished")
+
+
+def test_failed_messages_fail_even_in_a_variant_that_is_not_recommended():
+    def lose(one):
+        return one | {"errors": {"UNAVAILABLE": 1}} if one["variant"] == NGINX else one
+
+    line = line_of(ONE_RATE, unbroken(1_000), change=lose)
+    assert line == "Check failed: messages failed with TLS at nginx."
+
+
+@pytest.mark.parametrize("budget_s", [None, 0.005])
+@pytest.mark.parametrize("rates", [ONE_RATE, LADDER, {1_000: (1,)}])
+def test_rejections_alone_fail(rates, budget_s):
+    line = line_of(rates, change=lambda one: one | {"rejected": one["count"]}, budget_s=budget_s)
+    assert line.startswith("Check failed: 100 % of the replies were rejections")
+
+
+@pytest.mark.parametrize("rates", [[1_000], [1_000, 2_000]])
+@pytest.mark.parametrize(("slow_ms", "result"), [(1, "passed"), (19, "failed")])
+def test_plaintext_alone_is_judged_by_its_rate_and_budget(rates, slow_ms, result):
+    loads = (unbroken(rate, slow_ms, "plain") for rate in rates)
+    assert line_of(dict.fromkeys(rates, (1,)), *loads).startswith(f"Check {result}: plaintext")
+
+
+@pytest.mark.parametrize(("slow_ms", "result"), [(1, "passed"), (19, "failed")])
+def test_every_running_endpoint_must_meet_the_budget(slow_ms, result):
+    loads = unbroken(1_000, slow_ms, "plain"), unbroken(1_000)
+    assert line_of({1_000: (1, 1)}, *loads, **TARGETS).startswith(f"Check {result}: ")
+
+
+def test_among_several_rates_the_line_names_the_one_that_passed():
+    assert "carried 2,000 messages a second" in line_of(LADDER, unbroken(2_000))
+
+
+@pytest.mark.parametrize("name", ["pair", "rejections", "record"])
+def test_only_the_flag_changes_the_exit_code_and_json_stays_json(name, tmp_path, capsys):
+    record = shutil.copytree(ROOT / "tests/compat/stored-0.10.0" / name, tmp_path / name)
+    assert cli.main(["report", str(record), "--json", "--check"]) == 1
+    printed = capsys.readouterr()
+    assert "decision" in json.loads(printed.out)
+    assert printed.err.startswith("Check failed: ")
+    assert cli.main(["report", str(record), "--json"]) == 0
