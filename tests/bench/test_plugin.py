@@ -138,6 +138,18 @@ def test_pytest_benchmark_can_save_and_compare_the_plugins_results(tmp_path: Pat
     assert second.returncode == 0, second.stdout + second.stderr
     assert "test_cost[request-128-x64-tls] (0001_a)" in second.stdout
     assert "test_cost[request-128-x64-tls] (NOW)" in second.stdout
+    assert "at full load, not latency" in second.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_pygal", [True, False])
+def test_a_histogram_is_drawn_or_refused_before_measuring(tmp_path, has_pygal):
+    (tmp_path / "no_pygal.py").write_text("import sys\nsys.modules['pygal'] = None\n")
+    plugins = (KNOWN, OURS, THEIRS, *["no_pygal"] * (not has_pygal))
+    words = "--benchmark", "--benchmark-histogram", "-k", "cluster-echo-tls", "-W", "error"
+    done = run_pytest(tmp_path, ROOT / "bench", *words, plugins=plugins)
+    assert done.returncode == (0 if has_pygal else pytest.ExitCode.USAGE_ERROR), done.stderr
+    assert any(tmp_path.glob("*.svg")) == (tmp_path / "results").exists() == has_pygal
 
 
 def run_with_invalid_variant(
