@@ -195,6 +195,9 @@ def run_command(
     connections: Annotated[
         Text, _option("COUNT", "Client connections (default: 1, or 64 in a cluster).", LOAD)
     ] = None,
+    duration: Annotated[
+        Text, _option("TIME", "About how long the command takes, such as 30s.", LOAD)
+    ] = None,
     p99: P99 = None,
     check: _Check = False,
     in_flight: Annotated[
@@ -255,8 +258,8 @@ def run_command(
         Text,
         _rare(
             "SECONDS",
-            "Time per variant and block: one continuous open-loop window plus all closed-loop ones "
-            "(default: 1.9 for your workload, in short windows).",
+            "Time for each variant, block and rate; for the whole run, see --duration (default: "
+            "1.9 for your workload, in short windows).",
             MEASUREMENT,
         ),
     ] = None,

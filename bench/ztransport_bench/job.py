@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
@@ -11,17 +12,25 @@ from pathlib import Path
 
 from ztransport_bench.analysis import _live, statistics
 from ztransport_bench.analysis.decision import decide, next_sustained_rate
-from ztransport_bench.analysis.record import RunDirectory
+from ztransport_bench.analysis.record import Record, RunDirectory
 from ztransport_bench.analysis.sweep import sweep_of
 from ztransport_bench.host import _logs
 from ztransport_bench.host.errors import BenchError, _WrongProtocol
 from ztransport_bench.host.progress import Progress
-from ztransport_bench.plan import options
+from ztransport_bench.plan import _cuts, options
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.report import export
-from ztransport_bench.run import _before, _mistakes, _start_up, manifest, refusals, runner
+from ztransport_bench.run import (
+    _before,
+    _duration,
+    _mistakes,
+    _start_up,
+    manifest,
+    refusals,
+    runner,
+)
 from ztransport_bench.run.hosts import HostLost, Hosts
 
 __all__ = ["Job"]
@@ -49,13 +58,18 @@ class Job:
         """The end of the server's standard error, for the caller to print even after a failure.
         It may hold secrets, so it is in no record.
         """
+        if self.profile.duration_s:
+            self.profile = _duration.chosen([*_cuts.longer(self.profile), *self._shorter_plans()])
 
     def run(self, tell: runner.Told, provisional: runner.Shown = lambda _: None) -> RunDirectory:
         """Measure, or resume an unfinished run of the same settings. Raises BenchError."""
+        begun = time.monotonic()
         with self._hosts() as hosts, ExitStack() as cleanup:
             cleanup.callback(self._fetch_log, hosts)
             self.profile = self._checked(hosts, tell, cleanup)
-            new = manifest.planned(self.profile, hosts, self._seed, self._command)
+            if self.profile.duration_s and self.profile.custom:
+                self.profile = self._plan_after_trial(hosts)
+            new = self._manifest(self.profile, hosts)
             self.directory = self.directory or manifest.directory_for(new, self._results)
             return runner.run(
                 self.profile,
@@ -68,7 +82,40 @@ class Job:
                 planned=new,
                 checks=self._checks,
                 analysis=self.analysis,
+                begun=begun,
             )
+
+    def _manifest(self, profile: Profile, hosts: Hosts) -> Record:
+        return manifest.planned(profile, hosts, self._seed, self._command)
+
+    def _shorter_plans(self) -> list[Profile]:
+        return _cuts.shorter(
+            replace(self.profile, asserted=len(self.asserted)),
+            keeps_variants=bool(
+                self.asserted or self.settings.given("variant", "target", "before")
+            ),
+            keeps_workloads=bool(self.settings.given("workload")),
+        )
+
+    def _plan_after_trial(self, hosts: Hosts) -> Profile:
+        """Choose again, now that the user's code is timed. An unfinished run keeps its choice."""
+        plans = self._shorter_plans()
+        for plan in plans:
+            new = self._manifest(plan, hosts)
+            directory = self.directory or manifest.directory_for(new, self._results)
+            if directory.exists() and manifest.can_resume(directory, new):
+                return plan
+        return _duration.chosen(plans, _duration.tolerance_s(self.profile))
+
+    def _if_too_slow(self, tell: runner.Told) -> AbstractContextManager[None]:
+        """Warn during a trial that already leaves no time for the starts that follow it."""
+        if not (seconds := self.profile.duration_s):
+            return nullcontext()
+        line = (
+            f"warning: your code starts too slowly for --duration {_duration.shown(seconds)}; "
+            "waiting for it, to name a time that works"
+        )
+        return _start_up.if_slow(lambda: tell(line), seconds / 2)
 
     def _fetch_log(self, hosts: Hosts) -> None:
         work = self.profile.custom
@@ -100,7 +147,7 @@ class Job:
         limit = f"up to {_start_up.START_S_MAX:.0f} s"
         line = f"waiting for the start-up of {work.handler.name}, for {limit}"
         try:
-            with _start_up.if_slow(lambda: tell(line)):
+            with _start_up.if_slow(lambda: tell(line)), self._if_too_slow(tell):
                 return hosts.checked(cleanup.enter_context(_before.unpacked(self.profile)))
         except _WrongProtocol:
             if self.settings.pattern:
@@ -144,6 +191,7 @@ class Job:
             text = "a run across machines needs Dask: pip install 'dask[distributed]' asyncssh"
             raise BenchError(text) from None
         longest_s = max(map(self.profile.unbroken_s, self.profile.rates or [math.inf]))
+        longest_s = max(longest_s, self.profile.duration_s / self.profile.blocks)
         return client.open_hosts(settings, self._port, longest_s + self.profile.closed_s)
 
 

@@ -50,7 +50,7 @@ _CUT_SHORT = (
 )
 _NOT_LATENCY = "pytest-benchmark's table has the time for each message at full load, not latency."
 _NO_PYGAL = "--benchmark-histogram needs pygal: pip install 'pytest-benchmark[histogram]'"
-NO_P99 = "p99_us is None, because a p99 needs 1,000 replies: raise `seconds`, `blocks` or `rate`"
+NO_P99 = "p99_us is None, because a p99 needs 1,000 replies: raise `duration`, `seconds` or `rate`"
 OF_THE_ID = ("profile", "workload", "variant", "without", "pattern", "rate")
 """The settings that choose a test's workloads and variants, and that name no file."""
 WITH_LATENCY = ("request-128", "request-128-x64")

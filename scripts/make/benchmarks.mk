@@ -1,7 +1,7 @@
 # The profile that `make bench` runs, the profile-guided build, and comparisons with other systems.
 
 # Any other option may choose a profile, or a workload or variant that the profile `brief` lacks.
-BRIEF_OPTIONS := --blocks --check --cipher --csv --directory --hosts --label --p99 --place --port \
+BRIEF_OPTIONS := --blocks --check --cipher --csv --directory --duration --hosts --label --p99 --place --port \
     --remote-python --rtt --scheduler --seconds --seed --tls-ca-file --tls-cert --tls-key --verbose --without
 BENCH_PROFILE = $(if $(filter-out $(BRIEF_OPTIONS),$(filter --%,$(subst =, ,$(BENCH_ARGS)))),,--profile brief)
 

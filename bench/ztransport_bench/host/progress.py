@@ -38,9 +38,11 @@ class Progress:
         self._shown.stop()
 
     def __call__(self, line: str) -> None:
-        """Show a progress line, replacing the previous one on a terminal."""
+        """Show a progress line, replacing the previous one on a terminal. A warning stays."""
         stage = line.partition(",")[0]
-        if self._console.is_terminal:
+        if line.startswith("warning: "):
+            self.show(f"ztransport: {line}")
+        elif self._console.is_terminal:
             is_new = stage != self._stage
             if is_new or not self._preview or time.monotonic() - self._drawn_at > REDRAW_S:
                 self._draw(line)

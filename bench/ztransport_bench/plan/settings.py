@@ -52,6 +52,7 @@ SERVERS = {"ztransport": "ztransport.grpc", "grpcio": "grpc.aio"}
 SIZE, TIMESTAMP_BYTES = 128, handlers.TIMESTAMP_BYTES
 CONNECTIONS_MAX, IN_FLIGHT_MAX = 9_000, 65_536
 RATE_MAX, RTT_S_MAX = 1e7, 1.0
+_DURATION_S_MAX = 24 * 3600
 CLUSTER_CLIENTS = 64
 IN_FLIGHT = {**dict.fromkeys(PATTERNS, 64), "publish": 256, "connect": 16}
 """By messaging pattern, the messages in flight at which the search for peak throughput starts.
@@ -95,6 +96,7 @@ class Settings:
     without: Names = ()
     blocks: Number | None = None
     seconds: Number | None = None
+    duration: Number | None = None
     cipher: str = "aes-gcm"
     rtt: Number | None = None
     label: str | None = None
@@ -218,8 +220,11 @@ def profile_of(settings: Settings) -> Profile:
         profile = dataclasses.replace(profile, targets=endpoints, variants=names)
     for name in settings.names("variant"):
         _require_measurable(name, profile)
+    if settings.duration is not None:
+        profile = _with_duration(settings, profile)
     given = [] if profile.is_ladder else _listed(settings.rate)
-    rates = sorted({_rate(one, profile.open_s) for one in given})
+    window_s = math.inf if profile.duration_s else profile.open_s  # Those windows grow as needed.
+    rates = sorted({_rate(one, window_s) for one in given})
     return dataclasses.replace(
         profile,
         rates=tuple(rates),
@@ -228,6 +233,21 @@ def profile_of(settings: Settings) -> Profile:
         p99_s=budget(settings.p99),
         label=None if settings.label is None else str(settings.label),
     )
+
+
+def _with_duration(settings: Settings, profile: Profile) -> Profile:
+    """Set the time of the whole command. Raises BenchError if another setting conflicts with it."""
+    if flags := settings.given("seconds", "blocks"):
+        raise BenchError(f"--duration and {flags[0]} both set a run's length: give one of them")
+    if profile.is_ladder:
+        raise BenchError(
+            "--rate auto takes as long as its search needs: leave out --duration, or give --rate "
+            "a number"
+        )
+    seconds = quantities.seconds("--duration", settings.duration)
+    if not 0 < seconds <= _DURATION_S_MAX:
+        raise BenchError(f"--duration {settings.duration}: give a time up to 24h, such as 30s")
+    return dataclasses.replace(profile, duration_s=seconds, has_time_limit=True, spare_s=0.0)
 
 
 def _with_before(settings: Settings, given: _before.Given, work: Workload | None) -> Workload:

@@ -41,8 +41,16 @@ UNBROKEN_S = 20.0
 """The length of the final window, which shows the pauses that short windows hide."""
 LADDER_OPEN_S, LADDER_CLOSED_S, LADDER_RATES = 0.2, 0.09, 4
 """For `--rate auto`: `Profile.open_s` and `closed_s`, and the usual number of shared rates."""
-_PAIR_RATE, _PAIR_OPEN_S, _PAIR_CLOSED_S = 2_000.0, 1.0, 0.2
-"""For `--before`: the rate if the user gives none, and `Profile.open_s` and `closed_s`."""
+_SINGLE_RATE = 2_000.0
+"""The rate of a run without a sweep, if the user gives none."""
+_PAIR_OPEN_S, _PAIR_CLOSED_S = 1.0, 0.2
+"""For `--before`: `Profile.open_s` and `closed_s`."""
+_IDLE_S = 10.0
+"""For `--before`: the longest period of a background task that a run is sure to notice."""
+_SUSTAINED_SHARE, _SUSTAINED_S_MIN = 1 / 6, 5.0
+"""The part of `--duration` for all sustained loads, and the shortest one."""
+_OPEN_S_MIN, _CLOSED_S_MIN = 0.1, 0.03
+"""`Profile.scale` leaves time for one window of the usual length."""
 CLOSED_OVERHEAD, OPEN_OVERHEAD = 1.35, 1.15
 """Elapsed time per second measured, in closed and open loop, for estimating a run's duration. It
 includes warm-ups and the reference echo that tracks the machine's speed.
@@ -188,6 +196,16 @@ class Profile:
     label: str | None = None
     p99_s: float | None = None
     """The p99 latency in seconds that a variant must meet to be recommended."""
+    duration_s: float = 0.0
+    """The time for the whole command, if the user chose one. Only then do the next fields apply."""
+    scale: float = 1.0
+    """The factor for the times of all loads."""
+    generations: int = 0
+    """The starts of all processes, which are spread over the blocks."""
+    has_one_proxy: bool = False
+    """Whether `auto` is a single proxy even for gRPC."""
+    asserted: int = 0
+    """The variants that get sustained load because a test asks for them."""
 
     def focused(self) -> Profile:
         """Return the plan for workloads that the user names or describes, instead of the suite."""
@@ -213,7 +231,7 @@ class Profile:
             self,
             variants=(variants.TLS,),
             sweep=self.sweep[:1],
-            latency_rate=None if has_rate else _PAIR_RATE,
+            latency_rate=None if has_rate else _SINGLE_RATE,
             open_s=_PAIR_OPEN_S,
             closed_s=_PAIR_CLOSED_S,
             closed_factors=(1.0, 1.0),
@@ -222,6 +240,22 @@ class Profile:
     @property
     def _before(self) -> Before | None:
         return self.custom._before if self.custom else None
+
+    @property
+    def handlers(self) -> list[Handler]:
+        """The user's code: none, one version, or two with `--before`."""
+        return [side.handler for side in (self.custom, self._before) if side and side.handler]
+
+    @property
+    def idle_s(self) -> float:
+        """How long a run with `--before` watches for background work. A short run stays short."""
+        return min(_IDLE_S, self.duration_s * _SUSTAINED_SHARE or self.open_s * self.blocks)
+
+    def restarts_at(self, block: int) -> bool:
+        """Whether a block is planned to have new processes."""
+        if self.generations:
+            return block * self.generations % self.blocks < self.generations
+        return not block % self.blocks_per_generation
 
     @property
     def _has_reference(self) -> bool:
@@ -262,6 +296,9 @@ class Profile:
         if self.targets:
             return self
         found = variants.resolved(self.variants, tools, self.without, self.groups)
+        if self.has_one_proxy:
+            further = [one for one in found if one.proxy][1:]
+            found = [one for one in found if one not in further]
         return replace(self, variants=tuple(one.name for one in found)).skipping(())
 
     def skipping(self, keys: Collection[str]) -> Profile:
@@ -323,6 +360,12 @@ class Profile:
 
     def open_s_at(self, rate: float, name: str = "") -> float:
         """The seconds of open-loop measurement per variant and repetition, at this rate."""
+        usual_s = self._usual_open_s(rate, name)
+        if not self.duration_s:
+            return usual_s
+        return max(self.scale * usual_s, _OPEN_S_MIN, 2 * SENDS_MIN / rate)
+
+    def _usual_open_s(self, rate: float, name: str) -> float:
         if self.open_s_is_fixed:
             return self.open_s
         if own_s := self.row(name).open_s:
@@ -342,12 +385,22 @@ class Profile:
         has_code = self.custom and self.custom.handler and not self._before
         return bool(self.p99_s or self.is_ladder or has_code)
 
+    @property
+    def sustained_loads(self) -> int:
+        """The sustained loads to plan for. With several rates, the first one may well fail."""
+        tries = 2 if len(self.rates) > 1 else 1
+        return max(tries, len(self.targets), self.asserted) * (2 if self._before else 1)
+
     def unbroken_s(self, rate: float = math.inf) -> float:
         """The length of the final sustained load at this rate.
 
-        It follows the user's --seconds, so that a short run stays short. At a low rate it grows to
-        collect a p99, up to the time that all blocks together had.
+        It follows --seconds or --duration, so that a short run stays short. At a low rate it grows
+        to collect a p99.
         """
+        if self.duration_s:
+            share_s = _SUSTAINED_SHARE * self.duration_s / self.sustained_loads
+            for_budget_s = min(P99_SAMPLES / rate, UNBROKEN_S) if self.p99_s else 0.0
+            return max(round(share_s), _SUSTAINED_S_MIN, for_budget_s, 2 * SENDS_MIN / rate)
         for_p99_s = min(P99_SAMPLES / rate, self.open_s_at(rate) * self.blocks)
         if not self.open_s_is_fixed:
             return max(UNBROKEN_S, for_p99_s)
@@ -365,7 +418,9 @@ class Profile:
         """The seconds of closed-loop measurement per variant and repetition, for this workload."""
         if (row := self.row(name)).one_round:
             return min(self.closed_s, ONE_ROUND_S)
-        return row.closed_s or self.closed_s * self.closed_factors[name not in self.workloads[:1]]
+        factor = self.closed_factors[name not in self.workloads[:1]]
+        usual_s = row.closed_s or self.closed_s * factor
+        return max(self.scale * usual_s, min(usual_s, row.window_s or _CLOSED_S_MIN))
 
     @property
     def seconds_expected(self) -> float:

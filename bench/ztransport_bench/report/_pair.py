@@ -71,7 +71,9 @@ class Result:
         if found.doubt:
             doubt = DOUBTS[found.doubt.cause].format(*map(words.percent, found.doubt.figures))
             return f"{text}; {doubt}."
-        return f"{text}; try more --blocks." if found.cost == intervals.INCONCLUSIVE else f"{text}."
+        has_duration = "duration_s" in self.runs[1].manifest["scenario"]
+        remedy = "a longer --duration" if has_duration else "more --blocks"
+        return f"{text}; try {remedy}." if found.cost == intervals.INCONCLUSIVE else f"{text}."
 
     def paragraph(self) -> str:
         """State the verdict, every reason to doubt it, and where the time went."""

@@ -212,7 +212,7 @@ def reason(found: _reasons.Reason | None) -> str:
     if cause == _reasons.CAPACITY:
         return f"{cause} of {count(figures[0])}/s"
     if cause == _reasons.FEW_SAMPLES:
-        return f"{cause}: raise --seconds"
+        return f"{cause}: raise --seconds or --duration"
     return f"{cause} {' to '.join(map(duration, figures))}".strip()
 
 

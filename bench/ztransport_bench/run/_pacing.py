@@ -3,6 +3,8 @@
 A block's first round of each load is essential. The further rounds share the time that is left. If
 not even the essential ones fit, the last blocks keep the processes of the one before them. That
 saves the starts and new connections, and widens the intervals, whose unit is the generation.
+
+With `--duration`, the plan has been sized for its time, so only the rounds are left to decide.
 """
 
 from __future__ import annotations
@@ -48,7 +50,10 @@ class Pacing:
         started: float,
     ) -> None:
         self._profile = profile
-        self._lead = profile.lead
+        self._lead = () if profile.duration_s else profile.lead
+        self._margin_s = 0.0 if profile.duration_s else MARGIN_S
+        self._later_s = 0.0
+        """The essential time of the blocks after the current one."""
         self._clock = clock
         self._cell_s = {cell: expected_s(cell) for cell in {one.cell for one in chain(*blocks)}}
         self._warm_s = dict(self._cell_s)
@@ -73,6 +78,18 @@ class Pacing:
     def _expected_s(self, place: Place) -> float:
         return self._cell_s[place.cell] + (0 if place.order else self._start_s)
 
+    def end_at(self, end: float) -> None:
+        """Set the time by which the last block must end, in place of the profile's limit."""
+        self._end = end
+
+    def is_out_of_time(self, block: int) -> bool:
+        """Whether to give a block up. With `--duration`, a late verdict is better than none."""
+        return block >= (BLOCKS_MIN if self._profile.duration_s else 1) and self.allowed_s() < 0
+
+    def late_s(self, places: Block, later: Sequence[Block]) -> float:
+        """Estimate by how much even the essential rounds of these blocks will exceed the limit."""
+        return self._essential_s(places) + self._essential_of(later) - self.allowed_s()
+
     def allowed_s(self) -> float:
         """Return the time until the run's limit, which is negative once that has passed."""
         return self._end - self._clock() if self._profile.has_time_limit else math.inf
@@ -81,6 +98,8 @@ class Pacing:
         """Estimate the time until the last block ends, for the progress line."""
         if self._profile.is_ladder:
             return max(0.0, self._left_s, self._search_end - self._clock())
+        if self._profile.duration_s:
+            return max(self._later_s, self.allowed_s())
         spent_s = self._clock() - self._planned_at + PLAN_WEIGHT_S
         done_s = self._planned_s - self._left_s + PLAN_WEIGHT_S
         return max(0.0, min(self._left_s * spent_s / done_s, self.allowed_s()))
@@ -92,6 +111,8 @@ class Pacing:
 
     def can_repeat(self, place: Place) -> bool:
         """Whether there is time to measure a disturbed window again."""
+        if self._profile.duration_s:
+            return self.allowed_s() - self._later_s > self._warm_s[place.cell]
         kept_s = (1 - REPEATS_SHARE_MAX) * self._profile.spare_s
         return self._end - self._clock() - self._left_s - self._cell_s[place.cell] > kept_s
 
@@ -111,13 +132,16 @@ class Pacing:
 
     def can_restart(self, blocks: Sequence[Block]) -> bool:
         """Whether the first of the remaining blocks can have new processes."""
+        if self._profile.duration_s:
+            return True
         warm_s = sum(self._warm_s[one.cell] for one in chain(*blocks[1:]) if not one.round)
         return self._restart_s + self._essential_s(blocks[0]) + warm_s < self.allowed_s() - MARGIN_S
 
     def kept(self, places: Block, later: Sequence[Block]) -> Iterator[Place]:
         """Yield those of a block's windows that fit, in whole rounds."""
-        later_s = sum(self._restart_s + self._essential_s(block) for block in later)
-        spare_s = self.allowed_s() - MARGIN_S - later_s - self._essential_s(places)
+        self._later_s = self._essential_of(later)
+        later_s = self._later_s + self._margin_s
+        spare_s = self.allowed_s() - later_s - self._essential_s(places)
         shares = self._shares([one.cell for one in chain(places, *later) if one.round], spare_s)
         planned = Counter(_load(one) for one in {_round(one): one for one in places}.values())
         left_s = self._left_s - sum(map(self._expected_s, places))
@@ -127,7 +151,7 @@ class Pacing:
             share = shares[own[0].cell.workload in self._lead]
             is_due = number <= round(share * (planned[_load(own[0])] - 1)) or share == 1
             needed_s = self._essential_s(places[done:]) + sum(self._warm_s[one.cell] for one in own)
-            if not number or (is_due and needed_s + later_s < self.allowed_s() - MARGIN_S):
+            if not number or (is_due and needed_s + later_s < self.allowed_s()):
                 yield from own
             done += len(own)
         self._left_s = left_s
@@ -138,6 +162,16 @@ class Pacing:
         other_s = sum(self._warm_s[cell] for cell in further) - lead_s
         lead = min(1.0, spare_s / (lead_s + other_s / LEAD_WEIGHT)) if further else 1.0
         return min(1.0, (spare_s - lead * lead_s) / other_s) if other_s else 1.0, lead
+
+    def _essential_of(self, blocks: Sequence[Block]) -> float:
+        """Estimate the first rounds of blocks that have not begun, and their restarts."""
+        seconds = 0.0
+        for block in blocks:
+            if self._profile.restarts_at(block[0].block):
+                seconds += self._restart_s + self._essential_s(block)
+            else:
+                seconds += sum(self._warm_s[one.cell] for one in block if not one.round)
+        return seconds
 
     def _essential_s(self, places: Iterable[Place]) -> float:
         """Estimate the first rounds. A load that has not run yet connects like those that have."""

@@ -28,9 +28,6 @@ from ztransport_bench.run.driver import KEPT_WARM_UP_SHARE, Asked
 from ztransport_bench.run.session import Session
 from ztransport_bench.run.stack import Stack
 
-IDLE_S = 10.0
-"""The longest period of a background task that a run is sure to notice."""
-
 
 class Pair:
     """The record of the earlier code, in a subfolder of the new code's. Raises BenchError."""
@@ -42,7 +39,7 @@ class Pair:
         assert work._before is not None  # checked by the caller
         self._new, self._work, self._software = new, work._earlier(), work._before.software
         self._sides = _sides(work._before, work.handler, new.manifest["environment"])
-        self.idle_s = min(IDLE_S, profile.open_s * profile.blocks)  # A short run stays short.
+        self.idle_s = profile.idle_s
         self._latest: dict[str, Asked] = {}
         """The latest window of each variant."""
         path = new.path / BEFORE

@@ -40,9 +40,9 @@ def wait_s(handler: Handler) -> float:
 
 
 @contextmanager
-def if_slow(announce: Callable[[], None]) -> Iterator[None]:
+def if_slow(announce: Callable[[], None], seconds: float | None = None) -> Iterator[None]:
     """Call `announce` if the block takes long, so that a quick failure prints only its error."""
-    timer = threading.Timer(ANNOUNCE_S, announce)
+    timer = threading.Timer(seconds or ANNOUNCE_S, announce)
     timer.start()
     try:
         yield

@@ -202,6 +202,8 @@ class Calibrator:
         """
         if (rate := self._profile.latency_rate_of(self._work.name)) is None:
             return sweep(self._profile, self._work, peak)
+        if self._profile.duration_s and 0 < found.least_rate < rate:  # An overload takes seconds.
+            rate = lower_rate(found.least_rate)
         names = self._names
         if self._work.name != CUSTOM:  # If a proxy's longest path keeps up, so do its others.
             names = [*{one.proxy: name for name, one in self._variants.items()}.values()]
@@ -419,7 +421,9 @@ def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:
     for own in profile.rates:
         rates.remove(min(rates, key=lambda rate: abs(math.log(rate / own))))
         rates.add(own)
-    return sorted(rate for rate in rates if rate * profile.open_s >= SENDS_MIN)
+    return sorted(
+        rate for rate in rates if rate in profile.rates or rate * profile.open_s >= SENDS_MIN
+    )
 
 
 def lower_rate(achieved: float) -> float:

@@ -44,6 +44,7 @@ __all__ = [
 RESULTS = Path("results")
 DRAWN_SEED_BITS = 32
 SETTINGS = {
+    "duration_s": "seconds in all (--duration)",
     "ladder": "choice of rates (--rate auto)",
     "staircase_budget_s": "budget in seconds (--p99)",
     "variants": "variants (--variant, --without)",
@@ -139,6 +140,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "rates_asked": list(profile.rates),
         **({"ladder": True, "staircase_budget_s": profile.p99_s} if profile.is_ladder else {}),
         **({"staircase_fit": True} if profile.is_ladder else {}),
+        **({"duration_s": profile.duration_s} if profile.duration_s else {}),
         "emulated_rtt_s": profile.rtt_s,
         "placement": placement,
         **{name: {} for name in MEASURED},

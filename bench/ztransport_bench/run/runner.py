@@ -14,8 +14,9 @@ from ztransport_bench.analysis._live import Analysis
 from ztransport_bench.analysis.record import Record, RunDirectory, timestamp
 from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.plan import variants
-from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.run import _search, _turns, calibration, manifest
+from ztransport_bench.plan.workloads import VERDICT_BLOCKS, Profile
+from ztransport_bench.run import _duration, _search, _turns, calibration, manifest
+from ztransport_bench.run._duration import ISOLATED_WARM_UP_S
 from ztransport_bench.run._pacing import Pacing
 from ztransport_bench.run._pair import Pair
 from ztransport_bench.run._search import Search
@@ -33,8 +34,6 @@ REPEATS_MAX = 3
 PROVISIONAL_S = 22.0
 """The first provisional result follows the first block, or the round that ends after this time."""
 FIRST_ROUNDS_S = 3.0
-ISOLATED_WARM_UP_S = 2.0
-"""The load that a server gets before sustained load, if it was started for that alone."""
 
 Told = Callable[[str], None]
 Shown = Callable[[RunDirectory], None]
@@ -53,6 +52,7 @@ def run(
     planned: Record | None = None,
     checks: Checks = lambda _: (),
     analysis: Analysis | None = None,
+    begun: float | None = None,
 ) -> RunDirectory:
     """Measure a profile into a directory, or resume what an earlier run left there.
 
@@ -61,6 +61,7 @@ def run(
     Raises BenchError; the measurements so far are kept, as they are on KeyboardInterrupt. `planned`
     is the result of `manifest.planned` for these arguments, if the caller has it already.
     After the last block, `checks` yields each workload, variant and rate for sustained load.
+    `begun` is the `time.monotonic` from which `--duration` counts.
     """
     hosts = hosts or Hosts.local()
     profile = hosts.checked(profile)
@@ -83,7 +84,7 @@ def run(
         begin, before = time.monotonic(), record.manifest["measuring_seconds"]
         try:
             measuring = _Run(session, record, profile, tell, provisional)
-            measuring.measure()
+            measuring.measure(end=(begun or begin) + profile.duration_s - before)
             for workload, variant, rate in checks(record):
                 measuring.measure_unbroken(Cell(variant, workload, OPEN, rate))
         finally:
@@ -112,6 +113,8 @@ class _Run:
         self._session, self._record, self._profile, self._progress = session, record, profile, tell
         self._provisional = provisional
         self._show_at = math.inf
+        self._end = math.inf
+        self._has_warned = False
         self._peaks: dict[tuple[str, str], float] = {}
         """The latest closed-loop throughput, by workload and variant."""
         self._had_backlog = False
@@ -121,22 +124,56 @@ class _Run:
         self._generation = 1 + max((one["generation"] for one in record.windows), default=-1)
         self.pair = Pair(record, profile) if profile._before else None
 
-    def measure(self) -> None:
-        """Take the missing measurements until time runs out, but at least one full repetition."""
+    def measure(self, end: float = math.inf) -> None:
+        """Take the missing measurements until time runs out, but at least one full repetition.
+
+        With `--duration`, the whole command should be over at the time `end`.
+        """
         started = time.monotonic()
         self._schedule = self._prepare()
         if self._profile.custom:  # A pair assumes a backlog, to treat both sides alike.
             self._had_backlog = bool(self.pair) or self._session.has_backlog()
         if self._may_queue():
             self._session.restart(self._generation)
+        if self._profile.duration_s:
+            self._fit(started, end)
         blocks = self._missing_blocks()
         expected_s = self._schedule.expected_s
         self._pacing = Pacing(self._profile, blocks, expected_s, time.monotonic, started)
+        if self._profile.duration_s:
+            self._pacing.restarted(self._session.start_s)
         # Even after a slow calibration, the first result has more than one round.
         self._show_at = max(started + PROVISIONAL_S, time.monotonic() + FIRST_ROUNDS_S)
         self._measure_blocks(blocks)
         if self.pair:
             self.pair.await_background(self._session, self._progress)
+
+    def _fit(self, started: float, end: float) -> None:
+        """Size the windows for `--duration`. A resumed run keeps them, and starts up for free."""
+        now = time.monotonic()
+        self._end = end
+        if "sized" in self._scenario:
+            self._end += now - started
+        else:
+            left_s = end - now - _duration.closing_s(self._schedule, may_queue=self._may_queue())
+            sized = _duration.sized(self._schedule, left_s, self._session.start_s)
+            self._record.update(scenario=self._scenario | {"sized": sized})
+        self._profile = replace(self._profile, **self._scenario["sized"])
+        self._schedule = self._schedule.of(self._profile)
+
+    def _keep_duration(self, places: list[Place], later: list[list[Place]]) -> None:
+        """Reserve the time that follows the blocks, and warn once if they cannot end before it."""
+        closing_s = _duration.closing_s(self._schedule, may_queue=self._may_queue())
+        closing_s += _duration.REPORT_WINDOW_S * len(self._record.windows)
+        self._pacing.end_at(self._end - closing_s)
+        needed = [block for block in later if block[0].block < VERDICT_BLOCKS]
+        late_s = self._pacing.late_s(places, needed)
+        if late_s > _duration.tolerance_s(self._profile) and not self._has_warned:
+            self._has_warned = True
+            self._progress(
+                f"warning: a verdict needs about {late_s:.0f} s more than --duration "
+                f"{_duration.shown(self._profile.duration_s)} here; the run continues"
+            )
 
     def measure_unbroken(self, cell: Cell) -> None:
         """Take and store one long window. It is never repeated: that would hide what it saw."""
@@ -172,15 +209,20 @@ class _Run:
         if self.pair:  # Background work shows only in servers that have run the whole last block.
             done = {one for one in done if one[0] < self._profile.blocks - 1}
         every = self._schedule.places()
+        if self._profile.duration_s:  # Earlier blocks had no time for the rounds that they lack.
+            latest = max((one["block"] for one in self._record.windows), default=0)
+            every = (one for one in every if not one.round or one.block >= latest)
         left = (one for one in every if (one.block, one.round, one.cell) not in done)
         return [list(places) for _, places in groupby(left, lambda place: place.block)]
 
     def _measure_blocks(self, blocks: list[list[Place]]) -> None:
         for number, places in enumerate(blocks):
-            if number and self._pacing.allowed_s() < 0:
+            if number and self._pacing.is_out_of_time(places[0].block):
                 break
             if not number or self._needs_restart(number, blocks[number:]):
                 self._restart(self._generation)
+            if self._profile.duration_s:
+                self._keep_duration(places, blocks[number + 1 :])
             self._measure_block(places, blocks[number + 1 :])
             self._search(places[0].block, len(blocks) - number)
             if places is not blocks[-1]:
@@ -188,7 +230,7 @@ class _Run:
 
     def _needs_restart(self, number: int, blocks: list[list[Place]]) -> bool:
         """Whether the first of these blocks gets new processes. It is the `number`th to run."""
-        if number % self._profile.blocks_per_generation:
+        if not self._profile.restarts_at(blocks[0][0].block):
             return False
         # An interval needs at least two generations.
         return number == 1 or self._pacing.can_restart(blocks)
@@ -215,7 +257,7 @@ class _Run:
         if may_queue := self._may_queue():
             places = _lightest_first(places)
         for before, place in pairwise(chain(places[:1], self._pacing.kept(places, later))):
-            if place.block and self._pacing.allowed_s() < 0:
+            if self._pacing.is_out_of_time(place.block):
                 return
             if time.monotonic() > self._show_at and not place.is_in_round_of(before):
                 self._show()

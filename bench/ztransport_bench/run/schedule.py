@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -25,6 +26,12 @@ _OPEN_REFERENCE_S, _OPEN_REFERENCE_SENDS = 1.0, 200
 """At an offered rate, the reference ends once it has had both this time and this many messages.
 Only its CPU time and median are used, so a longer window would just prolong the run.
 """
+_ROUNDS_FACTOR = 2
+"""With `--duration`, this many times the rounds that should fit are scheduled. `Pacing` can then
+correct an error in either direction.
+"""
+_BACKLOG_S_MAX = 2.5
+"""By this long after an overloaded window, the load generator has given up on its messages."""
 
 
 class Schedule:
@@ -42,6 +49,26 @@ class Schedule:
         self._variants = {
             name: {one.name: one for one in profile.variants_of(name)} for name in profile.workloads
         }
+
+    @property
+    def profile(self) -> Profile:
+        """The plan."""
+        return self._profile
+
+    def of(self, profile: Profile) -> Schedule:
+        """Return the schedule of another plan with the same calibration."""
+        return Schedule(profile, self._calibrations, self._sweeps, self._seed)
+
+    def stated_rates(self) -> Sequence[float]:
+        """Return the rates among which sustained load has its own."""
+        return self._profile.rates or self._sweeps.get(self._profile.workloads[0], ())
+
+    def block_s(self, extra_s: float) -> float:
+        """Estimate a block of a run with `--duration`, if each window takes `extra_s` more."""
+        series = [one for name in self._profile.workloads for one in self._series(name, 0)]
+        cells = Counter(one.cell for one in blocks.plan(self._profile.variants, series, 1, 0))
+        total_s = sum(count * (self.expected_s(cell) + extra_s) for cell, count in cells.items())
+        return total_s / _ROUNDS_FACTOR
 
     def places(self) -> Iterator[Place]:
         """Yield every planned measurement in running order."""
@@ -66,9 +93,8 @@ class Schedule:
         every = blocks.REFERENCE_EVERY * (2 if profile.lead else 1)  # The answer comes first.
 
         def series(rate: float | None, first_round: int = 0) -> Series:
-            return Series(
-                name, rate, self._windows(name, rate)[1], names, [block], first_round, every
-            )
+            rounds = self._windows(name, rate)[1] * (_ROUNDS_FACTOR if profile.duration_s else 1)
+            return Series(name, rate, rounds, names, [block], first_round, every)
 
         rates = self._sweeps.get(name, ()) if block in profile.open_blocks_of(name) else ()
         early = [rate for rate in rates if rate in (profile.rates or rates) and rate < least][:1]
@@ -92,7 +118,15 @@ class Schedule:
         is_queued = cell.rate is None and cell.variant != variants.REFERENCE.name
         wait_s = max(found.latency_s, found.tail_s, found.drain_s if is_queued else 0.0)
         one_s = self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + wait_s + found.overhead_s
+        one_s += self._backlog_s(cell, found.least_rate) if self._profile.duration_s else 0.0
         return 2 * one_s if self._profile._before else one_s
+
+    def _backlog_s(self, cell: Cell, peak: float) -> float:
+        """Estimate how long a rate above the peak prolongs a window and its warm-up."""
+        if not (cell.rate and peak) or cell.variant == variants.REFERENCE.name:
+            return 0.0
+        late_s = self._seconds(cell) * max(0.0, cell.rate / peak - 1)
+        return sum(min(_BACKLOG_S_MAX, share * late_s) for share in (1, KEPT_WARM_UP_SHARE))
 
     def asked(self, place: Place, peak: float) -> Asked:
         """Specify the measurement at `place`. `peak` is its variant's closed-loop throughput."""

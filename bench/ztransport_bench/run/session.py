@@ -84,6 +84,8 @@ class Session:
         """The median latency of a single call to the slowest target."""
         self._idle_since: dict[str, cpu.Reading] = {}
         """The clocks of the user's server at the end of its latest window, by `Variant.key`."""
+        self.start_s = 0.0
+        """The time that the running variants took to start."""
         self._running = set[str]()
         """Each open-loop reference that was started since the last restart."""
 
@@ -133,6 +135,7 @@ class Session:
         clusters = self._own(is_cluster=True)
         for variant in clusters:  # the taps must not be in the measured path
             self._stop(variant)
+        self.start_s = 0.0
         self._start_all([*self._references, *clusters])
         self._start_verified(self._own(is_cluster=False))
         if clusters and self.round_trip_us is None:
@@ -194,6 +197,14 @@ class Session:
         self, variants: list[Variant], start: Callable[[Variant], None]
     ) -> dict[Variant, BenchError]:
         """Start variants, and return the errors of those that failed."""
+        begun = time.monotonic()
+        failures = self._start_overlapping(variants, start)
+        self.start_s += time.monotonic() - begun
+        return failures
+
+    def _start_overlapping(
+        self, variants: list[Variant], start: Callable[[Variant], None]
+    ) -> dict[Variant, BenchError]:
         self._begin_slow_start([one for one in variants if not one._is_reference])
         if not self.hosts.is_local or (self._work and self._work.handler):
             return _started(variants, start)
@@ -229,6 +240,7 @@ class Session:
 
     def _reset(self, generation: int) -> None:
         self.generation, self._running = generation, set()
+        self.start_s = 0.0
         for agent in self.hosts.all:
             agent.reset()
         self.start_generators()

@@ -1,0 +1,190 @@
+"""Fits a plan into `--duration`, from estimates of what its parts take. It reads no clock.
+
+The plan is chosen before anything starts, and its windows are sized after the calibration. `Pacing`
+then corrects the errors of these estimates, by the number of rounds. The constants are those of a
+slow machine: two cores at 2 GHz.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.plan.workloads import START_S, Profile
+from ztransport_bench.run import _start_up, calibration
+from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.schedule import Schedule
+
+AMPLE_SCALE = 0.6
+"""A plan is chosen if it has time for all its restarts, and for this share of its usual windows."""
+GENERATIONS_MIN = 3
+"""With two starts of the processes, Student's t makes every interval three times as wide."""
+RESTARTS_SHARE = 0.5
+"""Beyond this share of the time, a restart narrows the intervals less than its windows would."""
+SIZED_SHARE = 0.75
+"""The windows are sized for this share of their time, and spare rounds fill the rest. A slow server
+has one round in a block, which `Pacing` could not drop.
+"""
+LATE_SHARE, LATE_S = 0.15, 5.0
+REFUSED_FACTOR = 1.5
+"""A calibrated run that is less late than this only warns: a busy machine must not fail a build."""
+REPORT_S, REPORT_WINDOW_S = 3.0, 0.001
+"""The command's imports and its report, and what each window adds to that."""
+CALIBRATION_S, CALIBRATION_LATENCIES = 0.5, 40
+"""For each variant."""
+ISOLATED_WARM_UP_S = 2.0
+"""The load that a server gets before sustained load, if it was started for that alone."""
+PROFILES_S = 6.0
+FAST_RATE = 1e5
+"""The throughput that is assumed of a server until its code has been timed."""
+SCALE_MAX, BISECTIONS = 1e6, 16
+STEP_S = 5
+
+
+def chosen(plans: Sequence[Profile], late_s: float = 0.0) -> Profile:
+    """Return the first plan with ample time, or else the last.
+
+    Raises BenchError if even that one would be more than `late_s` late.
+    """
+    for plan in plans:
+        if _whole_s(replace(plan, scale=AMPLE_SCALE), plan.blocks) <= plan.duration_s:
+            return plan
+    least = replace(plans[-1], scale=0.0)
+    if (needed_s := _whole_s(least, GENERATIONS_MIN)) > least.duration_s + late_s:
+        raise _too_short(least, needed_s)
+    return plans[-1]
+
+
+def sized(schedule: Schedule, left_s: float, restart_s: float) -> dict[str, float]:
+    """Return the `generations` and `scale` with which the blocks take `left_s`.
+
+    Raises BenchError if that is far too short.
+    """
+    plan = schedule.profile
+    spare_s = left_s - _windows_s(schedule, 0.0)
+    needed_s = plan.duration_s - spare_s + (GENERATIONS_MIN - 1) * restart_s
+    if needed_s > REFUSED_FACTOR * plan.duration_s:
+        raise _too_short(plan, needed_s)
+    restarts = min(spare_s, RESTARTS_SHARE * left_s) / max(restart_s, 1e-3)
+    generations = min(plan.blocks, max(GENERATIONS_MIN, 1 + math.floor(restarts)))
+    scale = _scale_for(schedule, SIZED_SHARE * (left_s - (generations - 1) * restart_s))
+    return {"generations": generations, "scale": scale}
+
+
+def closing_s(schedule: Schedule, *, may_queue: bool) -> float:
+    """Estimate what follows the last block, up to the end of the command."""
+    plan = schedule.profile
+    seconds = REPORT_S
+    if plan.checks_tail and (rates := schedule.stated_rates()):
+        isolating_s = _start_s(plan, 1) + ISOLATED_WARM_UP_S if may_queue else 0.0
+        load_s = calibration.unbroken_window_s(plan, max(rates))
+        seconds += plan.sustained_loads * (load_s + isolating_s)
+    if plan._before:  # Only a dearer change is profiled, so half the time halves the error.
+        seconds += plan.idle_s + (_restart_s(plan) + PROFILES_S) / 2
+    return seconds
+
+
+def tolerance_s(plan: Profile) -> float:
+    """Return how late a run may end without a warning."""
+    return max(LATE_S, LATE_SHARE * plan.duration_s)
+
+
+def shown(seconds: float) -> str:
+    """Format a duration as the user would type it."""
+    return f"{seconds:g}s" if seconds % 60 or not seconds else f"{seconds / 60:g}min"
+
+
+def _scale_for(schedule: Schedule, seconds: float) -> float:
+    low = 1 / SCALE_MAX
+    high = SCALE_MAX
+    for _ in range(BISECTIONS):
+        middle = math.sqrt(low * high)
+        if _windows_s(schedule, middle) > seconds:
+            high = middle
+        else:
+            low = middle
+    return low
+
+
+def _windows_s(schedule: Schedule, scale: float) -> float:
+    plan = replace(schedule.profile, scale=scale)
+    return plan.blocks * schedule.of(plan).block_s(REPORT_WINDOW_S)
+
+
+def _too_short(plan: Profile, needed_s: float) -> BenchError:
+    """Name the shortest duration that works. Its sustained load is longer than this plan's."""
+    shortest_s = STEP_S * math.ceil(needed_s / STEP_S)
+    rest_s = needed_s - _closing_s(plan)
+    while rest_s + _closing_s(replace(plan, duration_s=shortest_s)) > shortest_s:
+        shortest_s += STEP_S
+    own_s = _own_start_s(plan)
+    cause = f", because your code takes {own_s:.0f} s to start" if own_s >= 1 else ""
+    return BenchError(
+        f"--duration {shown(plan.duration_s)} is too short for a verdict{cause}: give at least "
+        f"{shortest_s}s"
+    )
+
+
+def _whole_s(plan: Profile, generations: int) -> float:
+    """Estimate the whole command before the calibration."""
+    schedule = _guessed(plan)
+    plan = schedule.profile
+    sides = 2 if plan._before else 1
+    trial_s = sides * (START_S + _own_start_s(plan)) if plan.handlers else 0.0
+    each_s = CALIBRATION_S + CALIBRATION_LATENCIES * _busy_s(plan)
+    calibration_s = each_s * sides * len(plan.all_variants) if plan.closed_s else 0.0
+    # A cluster starts once more for its captures, and a pair after its calibration.
+    starts = generations + any(one.is_cluster for one in plan.all_variants) + (sides - 1)
+    blocks_s = starts * _restart_s(plan) + _windows_s(schedule, plan.scale)
+    return trial_s + calibration_s + blocks_s + _closing_s(plan)
+
+
+def _closing_s(plan: Profile) -> float:
+    return closing_s(_guessed(plan), may_queue=bool(plan._before))
+
+
+def _guessed(plan: Profile) -> Schedule:
+    """Return the schedule that a calibration would give, by the trial of the user's code."""
+    plan = plan.resolved({})
+    busy_s = _busy_s(plan)
+    peak = 1 / busy_s if busy_s else 2 * max([FAST_RATE, *plan.rates])
+    found = {}
+    sweeps = {}
+    for name in plan.workloads:
+        work = plan.work(name)
+        in_flight = work.in_flight if work.window_is_fixed else work.senders
+        found[name] = Calibration(
+            busy_s, {}, False, 0.0, drain_s=2 * in_flight * busy_s, least_rate=peak
+        )
+        if plan.targets:
+            sweeps[name] = list(plan.rates)
+        elif rate := plan.latency_rate_of(name):
+            sweeps[name] = [min(rate, calibration.lower_rate(peak))]
+        else:
+            sweeps[name] = calibration.sweep(plan, work, peak)
+    return Schedule(plan, found, sweeps, 0)
+
+
+def _restart_s(plan: Profile) -> float:
+    return _start_s(plan, len(plan.all_variants) * (2 if plan._before else 1))
+
+
+def _start_s(plan: Profile, count: int) -> float:
+    """Estimate the start of so many variants, as `Session` overlaps them."""
+    if plan.targets:
+        return 0.0
+    work = plan.work(plan.workloads[0])
+    servers = (2 if work.via == "gateway" else 1) / (1 if work.handler else 2)
+    own_s = _own_start_s(plan)
+    overlaps = work.method and own_s >= _start_up.SLOW_S
+    return count * servers * START_S + own_s * (1 if overlaps else count)
+
+
+def _own_start_s(plan: Profile) -> float:
+    return max((handler.start_s for handler in plan.handlers), default=0.0)
+
+
+def _busy_s(plan: Profile) -> float:
+    return max((handler.busy_s for handler in plan.handlers), default=0.0)

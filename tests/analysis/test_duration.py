@@ -1,0 +1,157 @@
+"""`--duration` chooses a plan, and keeps its time on a simulated machine."""
+
+import re
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from ztransport_bench import BenchError
+from ztransport_bench.job import Job
+from ztransport_bench.plan.settings import Settings
+from ztransport_bench.run import _duration, runner
+from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.schedule import Schedule
+
+OWN = {"handler": "json:dumps", "rate": 2_000}
+TARGETS = [f"{name}=zt://127.0.0.1:1?cluster=shop" for name in "ab"]
+
+
+def plan(duration, **settings):
+    return Job(Settings(duration=duration, **settings), "run").profile.resolved({})
+
+
+def shortest_in(error):
+    return int(re.search(r"give at least (\d+)s", str(error.value))[1])
+
+
+def test_a_short_run_has_four_variants_one_rate_and_the_blocks_of_a_verdict():
+    short = plan("30s", **OWN)
+    assert short.variants == ("plain", "plain-twin-1", "tls", "proxy-tls:relay")
+    assert (len(short.steps), short.blocks) == (1, 6)
+
+
+def test_a_long_run_has_everything_and_longer_sustained_load():
+    usual = plan(None, **OWN)
+    long = plan("10min", **OWN)
+    assert (long.variants, long.steps) == (usual.variants, usual.steps)
+    assert long.blocks > usual.blocks
+    assert long.unbroken_s() > usual.unbroken_s()
+
+
+def test_what_the_user_named_is_never_dropped():
+    names = ("request-128", "connect-128")
+    short = plan("45s", variant="mtls,proxy-mesh:nginx", rate=[100, 500], workload=names)
+    assert short.variants == ("mtls", "proxy-mesh:nginx")
+    assert (short.rates, short.workloads) == ((100, 500), names)
+    assert plan("30s", variant="tls,edge").variants == ("tls", "edge")
+
+
+@pytest.mark.parametrize("other", [{"seconds": 1}, {"blocks": 6}, {"rate": "auto"}])
+def test_a_second_way_to_set_the_length_is_refused(other):
+    with pytest.raises(BenchError, match=f"(?=.*--duration).*--{next(iter(other))}"):
+        plan("30s", **other)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [OWN, OWN | {"before": "json:loads"}, OWN | {"rate": 1}, {"target": TARGETS, "rate": 50}],
+)
+def test_a_time_that_is_too_short_is_refused_with_the_shortest_that_is_accepted(settings):
+    with pytest.raises(BenchError) as error:
+        plan("1s", **settings)
+    assert plan(shortest_in(error), **settings).blocks == 6
+    with pytest.raises(BenchError):
+        plan(shortest_in(error) - _duration.STEP_S, **settings)
+
+
+def test_a_slow_start_up_is_named_as_the_cause():
+    fast = plan("30s", **OWN)
+    work = replace(fast.custom, handler=replace(fast.custom.handler, start_s=10))
+    with pytest.raises(BenchError, match="your code takes 10 s to start") as error:
+        _duration.chosen([replace(fast, custom=work)])
+    assert _duration.chosen([replace(fast, custom=work, duration_s=shortest_in(error))])
+
+
+class VirtualRun(runner._Run):
+    """A run whose windows take `slowness` times as long as its calibration predicts."""
+
+    def __init__(self, duration, slowness=1, start_s=2, latency_s=2e-4, record=None):
+        facts = {"seed": 1, "scenario": {}}
+        windows = []
+        new = SimpleNamespace(
+            manifest=facts, windows=windows, append=windows.append, update=facts.update
+        )
+        session = SimpleNamespace(restart=self._start, start_s=start_s, has_backlog=lambda: False)
+        self.lines = []
+        super().__init__(
+            session, record or new, plan(duration, rate=0.4 / latency_s), self.lines.append
+        )
+        self.now, self.slowness, self.latency_s, self.stop_at = 0.0, slowness, latency_s, 1e9
+
+    def _start(self, generation):
+        self.now += self._session.start_s
+        self._session.generation = generation
+
+    def _prepare(self):
+        self._start(self._generation)
+        found = Calibration(self.latency_s, {}, False, 0.0, least_rate=1 / self.latency_s)
+        return Schedule(self._profile, {"custom": found}, {"custom": self._profile.rates}, 1)
+
+    def _window(self, place):
+        if self.now > self.stop_at:
+            raise KeyboardInterrupt
+        cell = place.cell
+        self.now += self.slowness * self._schedule.expected_s(cell)
+        facts = {"variant": cell.variant, "workload": cell.workload, "load": cell.load}
+        facts |= {"rate_asked": cell.rate, "generation": self._session.generation}
+        return facts | {"block": place.block, "round": place.round, "valid": True}
+
+    def seconds(self, monkeypatch, spent_s=0):
+        monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self.measure(end=self._profile.duration_s - spent_s)
+        return self.now + _duration.REPORT_S + _duration.REPORT_WINDOW_S * len(self._record.windows)
+
+    def count(self, key):
+        return len({one[key] for one in self._record.windows})
+
+    def warnings(self):
+        return [line for line in self.lines if line.startswith("warning: ")]
+
+
+@pytest.mark.parametrize("slowness", [0.7, 1, 1.3])
+@pytest.mark.parametrize(
+    ("duration", "machine"), [(30, {}), (45, {"start_s": 8}), (60, {"latency_s": 0.02})]
+)
+def test_a_run_ends_on_time_with_a_verdict_although_its_estimates_are_wrong(
+    duration, machine, slowness, monkeypatch
+):
+    run = VirtualRun(duration, slowness, **machine)
+    assert run.seconds(monkeypatch) == pytest.approx(duration, rel=0.15)
+    assert run.count("block") >= 6
+    assert run.count("generation") >= 3
+    assert not run.warnings()
+
+
+def test_a_run_that_falls_behind_warns_once_and_still_reaches_a_verdict(monkeypatch):
+    run = VirtualRun(30, slowness=20)
+    assert run.seconds(monkeypatch) > 35
+    assert (len(run.warnings()), run.count("block")) == (1, 6)
+
+
+def test_a_calibration_that_shows_no_chance_stops_the_run_before_it_measures(monkeypatch):
+    run = VirtualRun(30, start_s=20)
+    with pytest.raises(BenchError, match="--duration 30s is too short"):
+        run.seconds(monkeypatch)
+    assert not run._record.windows
+
+
+def test_a_resumed_run_takes_the_time_that_was_left_and_revisits_no_block(monkeypatch):
+    first = VirtualRun(30)
+    first.stop_at = 15
+    with pytest.raises(KeyboardInterrupt):
+        first.seconds(monkeypatch)
+    second = VirtualRun(30, record=first._record)
+    assert second.seconds(monkeypatch, first.now) == pytest.approx(15 + 2, abs=1)
+    blocks = [one["block"] for one in first._record.windows]
+    assert (blocks, blocks[-1]) == (sorted(blocks), 5)
