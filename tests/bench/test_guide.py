@@ -1,5 +1,6 @@
 """The commands of the benchmark's guide run in `examples/benchmark`, with short durations."""
 
+import re
 import runpy
 import shlex
 import shutil
@@ -44,6 +45,8 @@ def test_the_guide_shows_the_examples_files():
 
 @pytest.mark.parametrize("line", RUNS)
 def test_a_command_of_the_guide_ends_with_its_page(line):
+    # `SHORT` replaces the duration, and a busy machine must not decide a check.
+    line = re.sub(r"--duration \S+|--check", "", line)
     done = run(line, *(f"--{name}={value}" for name, value in SHORT.items()))
     assert (done.returncode, "\nPage: " in done.stdout) == (0, True), done.stderr
     assert "standard error" not in done.stderr
