@@ -349,7 +349,8 @@ def _run(job: Job, *, verbose: bool, check: bool) -> None:
 
 def _provisional(begun: record.RunDirectory) -> str:
     run = record.Run(begun.path, begun.manifest, begun.windows)
-    return f"\n{provisional.text(run)}\n"
+    text = provisional.text(run)
+    return text and f"\n{text}\n"
 
 
 @app.command("report", cls=Command)

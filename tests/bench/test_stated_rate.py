@@ -235,13 +235,6 @@ def test_each_throughput_names_its_concurrency_on_the_terminal_and_in_the_readme
     assert "| Throughput, 64 in flight | Throughput, 1,024 in flight |" in table
 
 
-def test_wide_intervals_cost_a_column_rather_than_the_names_of_the_rows():
-    headers = ["echo", "plaintext", "TLS", "mutual TLS", "TLS at nginx", "nginx mesh"]
-    row = ["publish to delivery, µs", "6,900", *["+9,000 ±6,000"] * 4]
-    head, line = answer._fitted(answer.Grid(headers, [row]))
-    assert (line.startswith(row[0]), "mutual" in head) == (True, False)
-
-
 def test_a_brief_and_a_quick_run_compare_what_both_profiles_have():
     brief, quick = brief_run(), run_of({LARGE: (300, 520, 520, 1_200)})
     proxied = [one for one in quick.windows if one["variant"] == NAMES[2]]
@@ -345,14 +338,16 @@ def noisy(change, spread):
 @pytest.mark.parametrize(
     ("change", "spread", "is_noise"), [(1.13, 1.3, True), (1.03, 1.05, False), (1.6, 1.3, False)]
 )
-def test_only_a_wide_change_without_a_verdict_loses_its_figure_and_its_bar(
+def test_only_a_wide_change_without_a_verdict_becomes_a_range_and_it_keeps_its_bar(
     change, spread, is_noise, sign
 ):
     summary = noisy(change**sign, spread)
     at_rate, _, throughput = (section.grid.rows[0][2] for section in answer.of(summary).sections)
-    assert [at_rate == "inconclusive", throughput == "inconclusive"] == [is_noise] * 2
-    assert len(charts.overview(summary).axes[0].patches) == 6 - is_noise
-    assert len(charts.added(answer.main_sweep(summary)).axes[0].patches) == 3 - is_noise
+    assert [
+        bool(re.fullmatch(r"-[\d.]+ to \+[\d.]+( %)?", cell)) for cell in (at_rate, throughput)
+    ] == [is_noise] * 2
+    assert len(charts.overview(summary).axes[0].patches) == 6
+    assert len(charts.added(answer.main_sweep(summary)).axes[0].patches) == 3
     assert words.signed(change**sign) in verbose.details(summary)
 
 
@@ -366,9 +361,25 @@ def test_late_sends_do_not_make_a_cpu_time_rough_but_other_work_does(reason, is_
     assert ("Rough" in text_of(run)) == is_rough
 
 
-@pytest.mark.parametrize(("width", "count"), [(10, 2), (30, 0)])
-def test_mutual_tls_has_a_column_in_all_tables_or_in_none(width, count):
-    headers = ["", "TLS", "mutual TLS"]
-    grids = (words.Grid(headers, [["n" * 20, "1" * size, "1" * size]]) for size in (1, width))
-    found = replace(answer.of(noisy(1, 1)), sections=list(map(answer.Section, grids)))
-    assert found.table_text().count("mutual TLS") == count
+@pytest.mark.parametrize("cell", ["+8 ±3", "-26 to +4 %", "-12,000 to +340,000"])
+@pytest.mark.parametrize(
+    "headers",
+    [
+        ["plaintext", "TLS", "mutual TLS", "TLS at nginx", "nginx mesh"],
+        ["CPU µs", "p50 µs", "p90", "p99", "server cores"],
+    ],
+)
+def test_a_table_keeps_its_columns_within_80_whatever_its_cells_hold(headers, cell):
+    grid = words.Grid(["", *headers], [["mutual TLS in the process", *[cell] * 5]])
+    text = replace(answer.of(noisy(1, 1)), sections=[answer.Section(grid)]).table_text()
+    assert [name for name in headers if name not in text] == []
+    assert text.count(cell.split()[0]) == 5
+    assert max(map(len, text.splitlines())) <= 80
+
+
+def test_no_provisional_figure_rests_on_one_window():
+    run = run_of()
+    rounds = [[one for one in run.windows if one["block"] < count] for count in (1, 2)]
+    first, second = (provisional.text(replace(run, windows=own)) for own in rounds)
+    assert first == ""
+    assert "median latency" in second

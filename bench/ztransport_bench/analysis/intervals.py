@@ -259,7 +259,7 @@ def finding(estimate: Estimate, control: Estimate | None = None) -> str:
 
 
 def _is_noise(estimate: Estimate, found: str) -> bool:
-    """Whether a ratio with this finding is too uncertain for a summary to show.
+    """Whether a ratio with this finding is too uncertain for a point figure.
 
     Before there are blocks enough for a finding, an interval that excludes 1 stands in for one.
     """

@@ -176,7 +176,8 @@ def _at_load(title: str, scene: Scene) -> str:
 
 
 def _added(scene: Scene, variant: str, metric: str) -> str:
-    if (more := _added_costs.addition(scene, variant, metric, "+")) is None:
+    more = _added_costs.addition(scene, variant, metric, "+")
+    if more is None or _added_costs.is_noise(scene, variant, metric):
         return _added_costs.cell(scene, variant, metric)
     if more.unclear:
         return f"{more.unclear.removeprefix('an ')} ({more.amount.replace('at most', '≤')})"
@@ -185,7 +186,7 @@ def _added(scene: Scene, variant: str, metric: str) -> str:
 
 def _throughput(scene: Scene, variant: str) -> str:
     found = scene.between(variant, st.PLAIN, st.THROUGHPUT)
-    if found is None or not found.ratio.has_verdict:
+    if found is None or found._is_noise or not found.ratio.has_verdict:
         return _workload_tables.change(scene, variant) + "/s" * (variant == st.PLAIN)
     ratio = found.ratio
     if found._cost == INCONCLUSIVE:
@@ -194,7 +195,7 @@ def _throughput(scene: Scene, variant: str) -> str:
         return f"{UNCLEAR[TIE]} (≤ {math.ceil(100 * (1 - ratio.low))} %)"
     # The longer side of an interval, as ±, must not make a clear change look like none.
     is_clear = math.ceil(100 * words._reach(ratio)) < abs(round(100 * (ratio.median - 1)))
-    return words.with_reach(ratio) if is_clear else words.bounds(ratio).strip("()")
+    return words.with_reach(ratio) if is_clear else words._range(ratio)
 
 
 def _hops(sweep: Sweep, variant: str) -> str:

@@ -61,9 +61,9 @@ class Progress:
         if self._console.is_terminal:
             self._preview = f"{render()}\n"
             self._draw(self._stage)
-        elif not self._preview:
-            self._preview = render()
-            self.show(self._preview)
+        elif not self._preview and (text := render()):
+            self._preview = text
+            self.show(text)
 
     def show(self, text: str) -> None:
         """Print text permanently, above the progress line."""

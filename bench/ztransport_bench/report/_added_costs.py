@@ -46,18 +46,25 @@ def amount(more: Estimate, sign: str = "") -> str:
     value, reach, _ = _rounded(more)
     if more.generations < 2 or reach < abs(value):
         return text(more, sign)
+    return span(more, sign)
+
+
+def span(more: Estimate, sign: str = "+") -> str:
+    """Format only the interval of a difference: "-12 to +40"."""
     return " to ".join(f"{float(f'{end:.2g}'):{sign},.10g}" for end in (more.low, more.high))
 
 
 def is_noise(scene: Scene | None, variant: str, metric: str) -> bool:
-    """Whether a variant adds an amount that is too uncertain for a summary to show."""
+    """Whether a variant adds an amount that is too uncertain for a point figure."""
     comparison = paired(scene, variant, st.PLAIN, metric)
     return bool(of(scene, variant, metric) and comparison and comparison._is_noise)
 
 
 def cell(scene: Scene, variant: str, metric: str) -> str:
-    """Format a summary's cell: the `figure`, unless that is noise."""
-    return INCONCLUSIVE if is_noise(scene, variant, metric) else figure(scene, variant, metric)
+    """Format a summary's cell: the `figure`, or only its range if that is wide."""
+    if (more := of(scene, variant, metric)) and is_noise(scene, variant, metric):
+        return span(more)
+    return figure(scene, variant, metric)
 
 
 def figure(scene: Scene, variant: str, metric: str) -> str:
@@ -86,7 +93,7 @@ def addition(scene: Scene | None, variant: str, metric: str, sign: str = "") -> 
     more, comparison = of(scene, variant, metric), paired(scene, variant, st.PLAIN, metric)
     if not (scene and more and comparison):
         return None
-    shown = amount(more, sign)
+    shown = (span if comparison._is_noise else amount)(more, sign)
     if comparison._cost == TIE:
         unit = 10.0 ** math.floor(math.log10(max(more.high, 0.1)) - 1)
         shown = f"at most {math.ceil(more.high / unit) * unit:,.10g}"

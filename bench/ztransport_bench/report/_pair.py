@@ -207,7 +207,7 @@ def change(ratio: Estimate) -> str:
 
 def _cell(ratio: Estimate) -> str:
     is_noise = intervals._is_noise(ratio, intervals.finding(ratio))
-    return intervals.INCONCLUSIVE if is_noise else change(ratio)
+    return words._range(ratio) if is_noise else change(ratio)
 
 
 def _percents(ratio: Estimate) -> Sequence[float]:

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.intervals import INCONCLUSIVE
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import CLUSTER_ECHO, CLUSTER_LARGE, MANY_CLIENTS, Sweep
 from ztransport_bench.plan.settings import CUSTOM
@@ -120,7 +119,7 @@ def is_generator_bound(scene: Scene, variant: str) -> bool:
 def change(scene: Scene, variant: str) -> str:
     """Format a variant's throughput as a change from plaintext's, or else its own."""
     if found := scene.between(variant, scene.baseline, st.THROUGHPUT):
-        return INCONCLUSIVE if found._is_noise else words.with_reach(found.ratio)
+        return (words._range if found._is_noise else words.with_reach)(found.ratio)
     costs = scene.of(variant)
     return words.supported(costs.throughput if costs else None)
 

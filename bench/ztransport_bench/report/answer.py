@@ -6,7 +6,6 @@ import html
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from itertools import compress
 from typing import NamedTuple
 
 from ztransport_bench.analysis import statistics as st
@@ -31,7 +30,6 @@ from ztransport_bench.report.words import Grid
 
 __all__ = ["Answer", "Sweep", "main_sweep", "of", "sentences", "sweep_of"]
 
-SHORT_NAME_MAX = 24
 SETTING = "A cluster is 64 clients, a gateway and a broker under Trio, with 128 B requests."
 MESH = "A mesh has three proxies."
 GRPC = "For gRPC, run: ztransport bench run --pattern grpc"
@@ -78,9 +76,8 @@ class Answer:
         return "\n\n".join(filter(None, (*head, *self._tables(), *foot)))
 
     def _tables(self) -> Iterator[str]:
-        grids = [section.grid for section in self.sections]
         for grid, remark in self.sections:
-            yield "\n".join([*_fitted(grid, grids), *words.wrapped(remark)])
+            yield "\n".join([*_fitted(grid), *words.wrapped(remark)])
 
     def _repr_html_(self) -> str:
         return f'<pre style="font-family: monospace">{html.escape(str(self))}</pre>'
@@ -91,21 +88,8 @@ def _paragraph(*texts: str) -> str:
     return "\n".join(line for text in texts for line in words.wrapped(text))
 
 
-def _fitted(grid: Grid, among: Sequence[Grid] = ()) -> list[str]:
-    """Format a table. If any has no space for its short names, all lose mutual TLS's column."""
-    if any(map(_is_crowded, (grid, *among))):
-        grid = _without(grid, words.heading(st.MTLS))
+def _fitted(grid: Grid) -> list[str]:
     return words.aligned(words.narrowed(grid, _variant_tables.OPTIONAL))
-
-
-def _is_crowded(grid: Grid) -> bool:
-    short = [row for row in grid.rows if len(row[0]) <= SHORT_NAME_MAX]
-    return len(words.aligned(Grid(grid.headers, short))) > 1 + len(short)
-
-
-def _without(grid: Grid, heading: str) -> Grid:
-    kept = [name != heading for name in grid.headers]
-    return Grid([*compress(grid.headers, kept)], [[*compress(row, kept)] for row in grid.rows])
 
 
 def of(summary: Summary) -> Answer:
@@ -224,7 +208,9 @@ def _legend(sweep: Sweep, closed: Sequence[Scene], texts: Sequence[str]) -> Iter
         yield from sentences(sweep)
         return
     scenes = list(filter(None, (sweep.stated, sweep.closed)))
-    if any("±" in text for text in texts):
+    if any(" to +" in text for text in texts):
+        yield "± and ranges are 95 % intervals."
+    elif any("±" in text for text in texts):
         yield "± is the 95 % interval."
     if closed[1:] and (control := _added_costs.of(scenes[0], st.TWIN_1, st.SERVER_CPU)):
         yield f"Two identical servers differed by {_added_costs.text(control, '')} µs."

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from statistics import median_low
 from typing import Any
@@ -17,7 +18,7 @@ from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLoca
 from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.decision import Decision
-from ztransport_bench.analysis.intervals import INCONCLUSIVE, Estimate
+from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.analysis.sweep import Sweep, main_sweep
 from ztransport_bench.plan.variants import TWINS
@@ -83,20 +84,26 @@ def added(sweep: Sweep) -> Figure | None:
     return figure
 
 
-def _additions(sweep: Sweep, metric: str) -> Iterator[tuple[str, Estimate | None]]:
-    """Yield what each variant adds; None for noise, which gets no bar."""
+def _additions(sweep: Sweep, metric: str) -> Iterator[tuple[str, tuple[Estimate, bool]]]:
+    """Yield what each variant adds, and whether that is too wide for a point figure."""
     for name in sweep.variants:
         more = _added_costs.of(sweep.stated, name, metric)
         if name not in TWINS and more and more.has_verdict:
-            yield name, None if _added_costs.is_noise(sweep.stated, name, metric) else more
+            yield name, (more, _added_costs.is_noise(sweep.stated, name, metric))
 
 
-def _draw_additions(panel: Axes, additions: Mapping[str, Estimate | None]) -> None:
-    for place, (name, more) in enumerate(additions.items()):
-        if more:
-            panel.barh(place, more.median, 0.7, color=style.setup_colour(name))
-            panel.plot([more.low, more.high], [place] * 2, color=INK, linewidth=1.5)
-        label = _added_costs.text(more) if more else INCONCLUSIVE
+def _draw_bar(panel: Axes, place: float, variant: str, value: Estimate, *, is_wide: bool) -> None:
+    """Draw a bar with its interval. A wide one is pale: without a bar, it would read as zero."""
+    colour = style.setup_colour(variant)
+    panel.barh(place, value.median, 0.7, color=colour, alpha=0.4 if is_wide else None)
+    if value.has_verdict or is_wide:
+        panel.plot([value.low, value.high], [place] * 2, color=INK, linewidth=1.5)
+
+
+def _draw_additions(panel: Axes, additions: Mapping[str, tuple[Estimate, bool]]) -> None:
+    for place, (name, (more, is_wide)) in enumerate(additions.items()):
+        _draw_bar(panel, place, name, more, is_wide=is_wide)
+        label = _added_costs.span(more) if is_wide else _added_costs.text(more)
         edges = panel.get_yaxis_transform()
         panel.text(1.02, place, label, transform=edges, va="center", fontsize=9)
     panel.set_yticks(range(len(additions)), list(map(words.brief_way, additions)))
@@ -127,9 +134,11 @@ def overview(summary: Summary) -> Figure | None:
         for scene, own in groups:
             _draw_workload(panel, place, scene, own)
             place += HEADING_BARS + len(own) + 0.5
-        ratios = [one.ratio for _, own in groups for one in own if not one._is_noise]
-        most = max([1.0, *(one.high if one.has_verdict else one.median for one in ratios)])
-        panel.set(xlim=(-0.85 * most, 1.45 * most), ylim=(place, -0.2), yticks=[])
+        most = max([1.0, *(_drawn(one).high for _, own in groups for one in own)])
+        has_range = any(one._is_noise for _, own in groups for one in own)
+        panel.set(
+            xlim=(-0.85 * most, (1.6 if has_range else 1.45) * most), ylim=(place, -0.2), yticks=[]
+        )
         panel.set_xticks([0, 0.5, 1] if most < 1.5 else [0, 1])
         panel.xaxis.set_major_formatter(FuncFormatter(lambda share, _: f"{100 * share:.0f} %"))
         panel.spines["left"].set_visible(False)
@@ -137,6 +146,14 @@ def overview(summary: Summary) -> Figure | None:
         baseline = words.shortened(words.way(groups[0][0].baseline), 16)
         panel.set_xlabel(f"share of {baseline}'s throughput, with 95 % intervals", fontsize=9)
     return figure
+
+
+def _drawn(change: Comparison) -> Estimate:
+    """Return a ratio as far as it is drawn. A huge interval must not flatten the other bars."""
+    ratio = change.ratio
+    if change._is_noise:
+        return replace(ratio, high=min(ratio.high, words.RANGE_FACTOR * max(1, ratio.median)))
+    return ratio if ratio.has_verdict else replace(ratio, high=ratio.median)
 
 
 def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comparison]) -> None:
@@ -153,11 +170,8 @@ def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comp
     first = top + HEADING_BARS + 0.2
     panel.plot([1, 1], [first - 0.5, first + len(changes) - 0.5], ":", color=INK, linewidth=1)
     for number, one in enumerate(changes):
-        place, ratio = first + number, one.ratio
-        if not one._is_noise:
-            panel.barh(place, ratio.median, 0.7, color=style.setup_colour(one.over))
-        if ratio.has_verdict and not one._is_noise:
-            panel.plot([ratio.low, ratio.high], [place] * 2, color=INK, linewidth=1.5)
+        place = first + number
+        _draw_bar(panel, place, one.over, _drawn(one), is_wide=one._is_noise)
         name = words.shortened(words.brief_way(one.over), 24)
         panel.text(-0.03, place, name, ha="right", **text)
         panel.text(1, place, words.brief_change(one), transform=edges, ha="right", **text)

@@ -15,7 +15,10 @@ TITLE = "Provisional result"
 
 
 def text(run: Run) -> str:
-    """Format the cost at the stated rate and the throughput, with their intervals."""
+    """Format the cost at the stated rate and the throughput, with their intervals.
+
+    The text is empty until a load has had two rounds.
+    """
     scenario = run.manifest["scenario"]
     lead = scenario.get("lead") or scenario["workloads"]
     # A closed loop's histograms are not shown, and decoding them would delay the run.
@@ -25,17 +28,32 @@ def text(run: Run) -> str:
         if window["workload"] in lead
     ]
     summary = st.summarise(replace(run, windows=_as_samples(windows or run.windows)))
+    summary = replace(summary, scenes=list(filter(_has_intervals, summary.scenes)))
     sweep = answer.main_sweep(summary)
     notes = words.wrapped(" ".join(conditions._of_background(summary)))
-    if not (closed := [scene for scene in summary.scenes if scene.rate is None]):
+    closed = [scene for scene in summary.scenes if scene.rate is None]
+    if sweep.has_targets and sweep.stated and not closed:
         return "\n".join([TITLE, answer.of(summary).table_text(), *notes])
-    grids = [_workload_tables.throughput(closed, sweep)]
+    grids = [_workload_tables.throughput(closed, sweep)] if closed else []
     asked = scenario.get("rates_asked")
     if sweep.stated and (not asked or sweep.stated.rate in asked):
         grids.insert(0, _workload_tables.latency(sweep))
-    tables = "\n\n".join("\n".join(answer._fitted(grid, grids)) for grid in grids)
+    if not grids:
+        return ""
+    tables = "\n\n".join("\n".join(answer._fitted(grid)) for grid in grids)
     lines = [f"{TITLE} (± is the 95 % interval)", tables, *notes]
-    return "\n".join([*lines, *words.wrapped(_cores.sentences(run.manifest, closed))])
+    return "\n".join(
+        [*lines, *words.wrapped(_cores.sentences(run.manifest, closed or sweep.rates))]
+    )
+
+
+def _has_intervals(scene: st.Scene) -> bool:
+    """Whether each figure of a load has several windows. A single stall can decide one window."""
+    figures = [
+        *(costs.throughput for costs in scene.costs),
+        *(one.ratio for one in scene.comparisons),
+    ]
+    return any(figures) and all(one.generations > 1 for one in figures if one)
 
 
 def _as_samples(windows: list[Record]) -> list[Record]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 import re
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import zip_longest
 from typing import NamedTuple
 
 from ztransport.cli._terminal import printable
@@ -49,6 +50,10 @@ __all__ = [
 ]
 
 WIDTH, NAME_WIDTH_MIN = 80, 16
+_FIRST_WIDTH_MIN = 8
+_CELL_WIDTHS = {"p50": 6, "p90": 6, "p99": 9, "CPU µs": 8, "p50 µs": 8, "limited by": 12}
+"""The usual width of the cells that are wider than their heading."""
+_NOTICES = ("state", "budget", "rejected", "failed", "unfinished")
 UNKNOWN = "-"
 RANGE_FACTOR = 2.0
 """A time whose interval spans more than this factor is shown as that range."""
@@ -68,7 +73,7 @@ def aligned(grid: Grid) -> list[str]:
 
     A table wider than `WIDTH` loses the spaces before its percent signs, and then one space between
     columns. If even that is not enough, a long name goes above its figures, and the table keeps all
-    spaces if they leave the first column `NAME_WIDTH_MIN`.
+    spaces if they leave the first column `NAME_WIDTH_MIN`. As a last resort, wide cells wrap.
     """
     lines = [[printable(cell) for cell in line] for line in (grid.headers, *grid.rows)]
     tight = [[name, *(cell.replace(" %", "%") for cell in cells)] for name, *cells in lines]
@@ -76,14 +81,24 @@ def aligned(grid: Grid) -> list[str]:
     has_space = _width([cells for _, *cells in lines], 2) + 2 + NAME_WIDTH_MIN <= WIDTH
     fallback = layouts[0 if has_space else -1]
     lines, gap = next((one for one in layouts if _width(*one) <= WIDTH), fallback)
+    if _width([cells for _, *cells in lines], gap) + gap + _FIRST_WIDTH_MIN > WIDTH:
+        lines = [part for line in lines for part in _folded(line)]
     first, *others = _column_widths(lines)
-    first = max(8, min(first, WIDTH - sum(width + gap for width in others)))
+    first = max(_FIRST_WIDTH_MIN, min(first, WIDTH - sum(width + gap for width in others)))
     text = list[str]()
     for name, *cells in lines:
         above, beside = ([], name) if len(name) <= first else (wrapped(name), "")
         padded = [beside.ljust(first), *map(str.rjust, cells, others)]
         text += [*above, (" " * gap).join(padded).rstrip()]
     return text
+
+
+def _folded(line: Sequence[str]) -> Iterator[list[str]]:
+    """Spread a row over several lines, with an equal width for each of its figures."""
+    name, *cells = line
+    width = (WIDTH - _FIRST_WIDTH_MIN) // len(cells) - 1
+    parts = (textwrap.wrap(cell, width, break_long_words=False) for cell in cells)
+    return map(list, zip_longest([name], *parts, fillvalue=""))
 
 
 def _column_widths(lines: Sequence[Sequence[str]]) -> list[int]:
@@ -95,13 +110,23 @@ def _width(lines: Sequence[Sequence[str]], gap: int) -> int:
 
 
 def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
-    """Drop the `optional` columns, in order, until the table fits `WIDTH`."""
+    """Drop the `optional` columns, in order, until the table fits `WIDTH`.
+
+    Figures count with their usual width, so that noise never decides which columns appear.
+    """
     columns = list(zip(grid.headers, *grid.rows, strict=True))
     for name in optional:
-        if sum(2 + max(map(len, column)) for column in columns) - 2 > WIDTH:
+        names, *figures = columns
+        if max(map(len, names)) + sum(2 + _usual_width(one) for one in figures) > WIDTH:
             columns = [column for column in columns if column[0] != name]
     headers, *rows = map(list, zip(*columns, strict=True))
     return Grid(headers, rows)
+
+
+def _usual_width(column: Sequence[str]) -> int:
+    if (heading := column[0]) in _NOTICES:
+        return max(map(len, column))
+    return _CELL_WIDTHS.get(heading, len(heading))
 
 
 def wrapped(text: str) -> list[str]:
@@ -252,6 +277,11 @@ def bounds(ratio: Estimate) -> str:
     return f"({math.floor(low):+,} to {math.copysign(math.ceil(high), high):+,.0f} %)"
 
 
+def _range(ratio: Estimate) -> str:
+    """Format an interval that is too wide for a point figure: "-26 to +4 %"."""
+    return bounds(ratio).strip("()")
+
+
 def found(ratio: Estimate, finding: str) -> str:
     """Format a ratio with its interval, as a difference, a tie or inconclusive."""
     if finding == intervals.TIE:
@@ -273,7 +303,7 @@ def change(one: Comparison | None) -> str:
 def brief_change(one: Comparison) -> str:
     """Format a comparison compactly, with the longer side of its interval: "-51 % ±4"."""
     if one._is_noise:
-        return intervals.INCONCLUSIVE
+        return _range(one.ratio)
     return with_reach(one.ratio) if one.ratio.has_verdict else f"about {signed(one.ratio.median)}"
 
 
