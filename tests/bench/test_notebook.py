@@ -58,6 +58,8 @@ def test_the_notebook_answers_for_the_published_default_run_without_edits(tmp_pa
     assert shown.count("Use TLS in the process") == 1
     assert "<th>plaintext (control)</th>" in shown
     assert "plain-twin-1" not in shown
+    prose = [cell.source for cell in notebook.cells if cell.cell_type == "markdown"]
+    assert "Sustained load" not in f"{prose} {shown}"
 
 
 def test_the_notebook_uses_the_runs_rate_and_budget_and_draws_its_sustained_load(tmp_path):

@@ -13,17 +13,14 @@ from ztransport_bench.analysis.intervals import INCONCLUSIVE, TIE
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import (
     CLUSTER_ECHO,
-    CLUSTER_LARGE,
     MAIN_WORKLOADS,
     Sweep,
     paired,
-    sweep_of,
 )
 from ztransport_bench.plan.variants import EDGE
 from ztransport_bench.report import (
     _added_costs,
     _capacities,
-    _large_requests,
     _sustained_load,
     words,
 )
@@ -40,7 +37,7 @@ def text(summary: Summary, decision: Decision) -> str:
         loads = (_sustained_load.observed(evidence, name) for name in evidence.trials)
         return " ".join([opening, *chain.from_iterable(loads)])
     sentences = [*(_of_capacity if evidence.rate is None else _of_rate)(decision)]
-    sentences += _of_large_requests(summary, decision)
+    sentences += _of_large_requests(decision)
     if summary.background_share:
         sentences += _sustained_load.with_background(evidence)
     rows = evidence.sweep.stated.costs if evidence.sweep.stated else []
@@ -121,12 +118,9 @@ def _of_choice(decision: Decision) -> Iterator[str]:
     yield from _costs(decision)
 
 
-def _of_large_requests(summary: Summary, decision: Decision) -> Iterator[str]:
+def _of_large_requests(decision: Decision) -> Iterator[str]:
     evidence = decision._evidence
-    if not (decision.recommended and evidence.large.best):
-        return
-    yield from _large_requests.sentences(sweep_of(summary, CLUSTER_LARGE))
-    if evidence.large.best != decision.recommended:
+    if decision.recommended and evidence.large.best not in ((), decision.recommended):
         others = " or ".join(_named(evidence.sweep, name) for name in evidence.large.best)
         yield f"For requests of 64 KiB, use {others}."
 
@@ -177,7 +171,7 @@ def _additions(sweep: Sweep, scene: Scene, chosen: str, subject: str) -> Iterato
         if cpu.unclear:
             cost = f"has {cpu.unclear} in server CPU time: {cpu.amount} µs"
         yield f"{load} {subject} {cost} on top of plaintext's {cpu.base} µs."
-        yield from _further_costs(sweep, scene, chosen, rivals)
+        yield from _further_costs(sweep, scene, chosen, rivals[:1])  # The tables have the rest.
         return
     for name in rivals:
         saving = paired(scene, chosen, name, st.SERVER_CPU)
