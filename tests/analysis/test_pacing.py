@@ -58,6 +58,8 @@ def test_every_row_keeps_its_blocks_within_the_time_limit(
     for one in (one for one in windows if one["variant"] != "reference"):
         rows[one["workload"], one["load"]].append(one)
     assert len(rows) == 9
+    published = sum(one["variant"] == "tls" for one in rows["cluster-publish", "open"])
+    assert published == 30  # windows of 50 messages, for a p99
     for (workload, _), own in rows.items():
         assert {one["block"] for one in own} == set(BRIEF.blocks_of(workload))
         assert len(set(Counter((one["block"], one["round"]) for one in own).values())) == 1

@@ -209,6 +209,7 @@ def brief_run():
 def test_delivery_has_a_row_only_if_the_user_chose_the_workloads():
     run = brief_run()
     assert "delivery" not in text_of(run).lower()
+    assert "publish at 2,000/s 200 +20" in text_of(run)
     run.manifest["scenario"]["shown"] = []
     assert "publish to delivery, µs 400 +" in text_of(run)
 
@@ -382,3 +383,12 @@ def test_no_provisional_figure_rests_on_one_window():
     first, second = (provisional.text(replace(run, windows=own)) for own in rounds)
     assert first == ""
     assert "median latency" in second
+
+
+@pytest.mark.parametrize(("workload", "faults"), [(LARGE[0], 0), (STATED[0], len(NAMES))])
+def test_only_the_lead_needs_the_p99_that_a_longer_baseline_has(workload, faults):
+    short = run_of()
+    short.manifest["scenario"]["lead"] = [STATED[0]]
+    for one in (one for one in short.windows if one["workload"] == workload):
+        one["histograms"] = window(latencies_ns=[1_000] * 100)["histograms"]
+    assert len(compare.of(run_of(), short, metrics=["p99"]).faults) == faults

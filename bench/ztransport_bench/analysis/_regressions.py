@@ -131,6 +131,9 @@ def _faults_of_pair(a: Summary, b: Summary) -> Iterator[Fault]:
 
 def _faults(sides: Sequence[Side], gated: set[str], threshold: float) -> Iterator[Fault]:
     scene = sides[0].scene
+    lead = sides[1].run.manifest["scenario"].get("lead")
+    if lead and scene.workload not in lead:  # Its plan may have too few messages for a p99.
+        gated = gated - {st.P99}
     for before in filter(coverage.answers, scene.costs):
         after = sides[1].scene.of(before.variant)
         if after is None and sides[1].omits(before.variant, sides[0]):

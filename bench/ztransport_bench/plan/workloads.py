@@ -145,6 +145,7 @@ class Row:
     closed_only: bool = False
     open_s: float | None = None
     closed_s: float | None = None
+    messages: int = 0
     blocks: int | None = None
     one_round: bool = False
     window_s: float = 0.0
@@ -368,7 +369,8 @@ class Profile:
     def _usual_open_s(self, rate: float, name: str) -> float:
         if self.open_s_is_fixed:
             return self.open_s
-        if own_s := self.row(name).open_s:
+        row = self.row(name)
+        if own_s := row.open_s or min(row.messages / rate, P99_WINDOW_S_MAX):
             return own_s
         is_stated = name in self.lead or self.rates == (rate,)
         seconds = max(self.open_s, self.stated_s) if is_stated else self.open_s

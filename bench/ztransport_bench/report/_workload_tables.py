@@ -7,7 +7,13 @@ from collections.abc import Sequence
 from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.analysis.sweep import CLUSTER_ECHO, CLUSTER_LARGE, MANY_CLIENTS, Sweep
+from ztransport_bench.analysis.sweep import (
+    CLUSTER_ECHO,
+    CLUSTER_LARGE,
+    CLUSTER_PUBLISH,
+    MANY_CLIENTS,
+    Sweep,
+)
 from ztransport_bench.plan.settings import CUSTOM
 from ztransport_bench.report import _added_costs, words
 from ztransport_bench.report.words import UNKNOWN, Grid
@@ -23,6 +29,7 @@ __all__ = [
 ]
 
 CONNECT = "connect-128"
+AT_A_RATE = {CLUSTER_LARGE: "64 KiB", CLUSTER_PUBLISH: "publish"}
 SHORT_TITLES = {
     "cluster, echo": "echo",
     "cluster, echo, 1,024 in flight": "echo",
@@ -77,8 +84,8 @@ def cpu_title(scene: Scene, main: Sweep) -> str | None:
     """Name a result's row in `added_cpu`; None if it has none."""
     if scene is main.closed:
         return words.with_concurrency(_name(main), scene)
-    if scene.workload == CLUSTER_LARGE != main.workload and scene.rate:
-        return f"64 KiB at {scene.rate:,.0f}/s"
+    if scene.workload in AT_A_RATE and scene.workload != main.workload and scene.rate:
+        return f"{AT_A_RATE[scene.workload]} at {scene.rate:,.0f}/s"
     return "each new connection" if scene.workload == CONNECT and not scene.rate else None
 
 

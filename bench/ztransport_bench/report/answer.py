@@ -142,7 +142,7 @@ def _title(sweep: Sweep) -> str:
 
 
 def _delivery(summary: Summary, main: Sweep) -> Scene | None:
-    """Return the results for a row on publishing. A default run measures it too briefly for one."""
+    """Return the results for a row on delivery. A default run measures it too briefly for one."""
     if main.workload == CLUSTER_PUBLISH or summary.manifest["scenario"].get("shown"):
         return None
     return sweep_of(summary, CLUSTER_PUBLISH).stated

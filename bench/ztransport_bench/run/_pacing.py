@@ -1,8 +1,9 @@
 """The time budget of a run, which fits it into its limit without losing a block.
 
-A block's first round of each load is essential. The further rounds share the time that is left. If
-not even the essential ones fit, the last blocks keep the processes of the one before them. That
-saves the starts and new connections, and widens the intervals, whose unit is the generation.
+A block's first round of each load is essential, and so are those that a p99 needs. The further
+rounds share the time that is left. If not even the essential ones fit, the last blocks keep the
+processes of the one before them. That saves the starts and new connections, and widens the
+intervals, whose unit is the generation.
 
 With `--duration`, the plan has been sized for its time, so only the rounds are left to decide.
 """
@@ -54,6 +55,7 @@ class Pacing:
         self._margin_s = 0.0 if profile.duration_s else MARGIN_S
         self._later_s = 0.0
         """The essential time of the blocks after the current one."""
+        self._whole = {name for name, row in profile.rows.items() if row.messages and self._lead}
         self._clock = clock
         self._cell_s = {cell: expected_s(cell) for cell in {one.cell for one in chain(*blocks)}}
         self._warm_s = dict(self._cell_s)
@@ -77,6 +79,12 @@ class Pacing:
 
     def _expected_s(self, place: Place) -> float:
         return self._cell_s[place.cell] + (0 if place.order else self._start_s)
+
+    def _is_essential(self, place: Place) -> bool:
+        return not place.round or bool(place.cell.rate and place.cell.workload in self._whole)
+
+    def _warm_essential_s(self, places: Iterable[Place]) -> float:
+        return sum(self._warm_s[one.cell] for one in places if self._is_essential(one))
 
     def end_at(self, end: float) -> None:
         """Set the time by which the last block must end, in place of the profile's limit."""
@@ -134,7 +142,7 @@ class Pacing:
         """Whether the first of the remaining blocks can have new processes."""
         if self._profile.duration_s:
             return True
-        warm_s = sum(self._warm_s[one.cell] for one in chain(*blocks[1:]) if not one.round)
+        warm_s = self._warm_essential_s(chain(*blocks[1:]))
         return self._restart_s + self._essential_s(blocks[0]) + warm_s < self.allowed_s() - MARGIN_S
 
     def kept(self, places: Block, later: Sequence[Block]) -> Iterator[Place]:
@@ -142,7 +150,8 @@ class Pacing:
         self._later_s = self._essential_of(later)
         later_s = self._later_s + self._margin_s
         spare_s = self.allowed_s() - later_s - self._essential_s(places)
-        shares = self._shares([one.cell for one in chain(places, *later) if one.round], spare_s)
+        further = [one.cell for one in chain(places, *later) if not self._is_essential(one)]
+        shares = self._shares(further, spare_s)
         planned = Counter(_load(one) for one in {_round(one): one for one in places}.values())
         left_s = self._left_s - sum(map(self._expected_s, places))
         done = 0
@@ -151,7 +160,7 @@ class Pacing:
             share = shares[own[0].cell.workload in self._lead]
             is_due = number <= round(share * (planned[_load(own[0])] - 1)) or share == 1
             needed_s = self._essential_s(places[done:]) + sum(self._warm_s[one.cell] for one in own)
-            if not number or (is_due and needed_s + later_s < self.allowed_s()):
+            if self._is_essential(own[0]) or (is_due and needed_s + later_s < self.allowed_s()):
                 yield from own
             done += len(own)
         self._left_s = left_s
@@ -164,21 +173,22 @@ class Pacing:
         return min(1.0, (spare_s - lead * lead_s) / other_s) if other_s else 1.0, lead
 
     def _essential_of(self, blocks: Sequence[Block]) -> float:
-        """Estimate the first rounds of blocks that have not begun, and their restarts."""
+        """Estimate the essential rounds of blocks that have not begun, and their restarts."""
         seconds = 0.0
         for block in blocks:
             if self._profile.restarts_at(block[0].block):
                 seconds += self._restart_s + self._essential_s(block)
             else:
-                seconds += sum(self._warm_s[one.cell] for one in block if not one.round)
+                seconds += self._warm_essential_s(block)
         return seconds
 
-    def _essential_s(self, places: Iterable[Place]) -> float:
-        """Estimate the first rounds. A load that has not run yet connects like those that have."""
+    def _essential_s(self, places: Block) -> float:
+        """Estimate the essential rounds. A load that has not run connects like those that have."""
         known = [seconds - self._warm_s[cell] for cell, seconds in self._cold_s.items()]
         extra_s = max(0.0, fmean(known or [0.0]))
         cells = (one.cell for one in places if not one.round)
-        return sum(self._cold_s.get(cell, self._warm_s[cell] + extra_s) for cell in cells)
+        first_s = sum(self._cold_s.get(cell, self._warm_s[cell] + extra_s) for cell in cells)
+        return first_s + self._warm_essential_s(one for one in places if one.round)
 
 
 def _load(place: Place) -> tuple[str, float | None]:
