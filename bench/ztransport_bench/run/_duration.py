@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.plan.workloads import START_S, Profile
+from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run import _start_up, calibration
 from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.schedule import Schedule
@@ -32,7 +32,9 @@ REFUSED_FACTOR = 1.5
 """A calibrated run that is less late than this only warns: a busy machine must not fail a build."""
 REPORT_S, REPORT_WINDOW_S = 3.0, 0.001
 """The command's imports and its report, and what each window adds to that."""
-CALIBRATION_S, CALIBRATION_LATENCIES = 0.5, 40
+SERVER_S = 0.7
+"""The start of one server, without the user's code."""
+CALIBRATION_S, CALIBRATION_LATENCIES = 0.75, 40
 """For each variant."""
 ISOLATED_WARM_UP_S = 2.0
 """The load that a server gets before sustained load, if it was started for that alone."""
@@ -132,7 +134,7 @@ def _whole_s(plan: Profile, generations: int) -> float:
     schedule = _guessed(plan)
     plan = schedule.profile
     sides = 2 if plan._before else 1
-    trial_s = sides * (START_S + _own_start_s(plan)) if plan.handlers else 0.0
+    trial_s = sides * (SERVER_S + _own_start_s(plan)) if plan.handlers else 0.0
     each_s = CALIBRATION_S + CALIBRATION_LATENCIES * _busy_s(plan)
     calibration_s = each_s * sides * len(plan.all_variants) if plan.closed_s else 0.0
     # A cluster starts once more for its captures, and a pair after its calibration.
@@ -176,10 +178,11 @@ def _start_s(plan: Profile, count: int) -> float:
     if plan.targets:
         return 0.0
     work = plan.work(plan.workloads[0])
-    servers = (2 if work.via == "gateway" else 1) / (1 if work.handler else 2)
+    turns = math.ceil(count / 2)
+    servers = (2 if work.via == "gateway" else 1) * (turns + (count > 1 and plan._has_reference))
     own_s = _own_start_s(plan)
     overlaps = work.method and own_s >= _start_up.SLOW_S
-    return count * servers * START_S + own_s * (1 if overlaps else count)
+    return servers * SERVER_S + own_s * (1 if overlaps else turns)
 
 
 def _own_start_s(plan: Profile) -> float:

@@ -76,6 +76,7 @@ def run(
         rtt_s=profile.rtt_s,
         with_reference=profile._has_reference,
         tell=tell,
+        starts_at_once=bool(profile.duration_s and profile.custom),
     )
     with manifest.alone(directory), session:
         session.check_targets()

@@ -65,7 +65,10 @@ class Session:
         rtt_s: float = 0.0,
         with_reference: bool = False,
         tell: Callable[[str], None] = lambda _: None,
+        starts_at_once: bool = False,
     ) -> None:
+        self._starts_at_once = starts_at_once
+        """Whether the user's servers start on both cores too, together with the references."""
         self._tell, self._is_paired = tell, bool(work and work._before)
         self._references = [REFERENCE] if with_reference else []
         self._recent = defaultdict[str, deque[cpu.Spent]](partial(deque, maxlen=cpu.POOLED_TICKS))
@@ -86,7 +89,7 @@ class Session:
         """The clocks of the user's server at the end of its latest window, by `Variant.key`."""
         self.start_s = 0.0
         """The time that the running variants took to start."""
-        self._running = set[str]()
+        self._running = set[Variant]()
         """Each open-loop reference that was started since the last restart."""
 
     def __enter__(self) -> Self:
@@ -160,9 +163,16 @@ class Session:
 
     def restart(self, generation: int) -> None:
         """Stop all processes and start new ones. Raises BenchError if one fails."""
+        references = self._running
         self._reset(generation)
-        self._start_all([*self._references, *self._own(is_cluster=True)])
-        self._start_all(self._own(is_cluster=False))
+        first = [*self._references, *self._own(is_cluster=True)]
+        second = self._own(is_cluster=False)
+        if self._starts_at_once:
+            self._running = references
+            self._start_all([*first, *second, *references])
+        else:
+            self._start_all(first)
+            self._start_all(second)
 
     def isolate(self, variant: Variant) -> None:
         """Stop all processes, and start only those of one variant."""
@@ -206,13 +216,14 @@ class Session:
         self, variants: list[Variant], start: Callable[[Variant], None]
     ) -> dict[Variant, BenchError]:
         self._begin_slow_start([one for one in variants if not one._is_reference])
-        if not self.hosts.is_local or (self._work and self._work.handler):
+        in_turn = self._work and self._work.handler and not self._starts_at_once
+        if in_turn or not self.hosts.is_local:
             return _started(variants, start)
         # Python's imports take much of a repetition's time, so half of the servers start up in
         # parallel on the load generator's core, which is idle. That half is chosen at random to
         # avoid bias, because a process keeps the memory that it allocated on its first core.
         own = random.Random(self.generation).sample(variants, len(variants))
-        own.sort(key=lambda one: one.group)  # Both halves then have the same work.
+        own.sort(key=lambda one: (one.group, one._is_reference))  # to give both halves equal work
         for variant in own[::2]:
             self.hosts.broker.boot_aside(variant)
         with ThreadPoolExecutor(1) as thread:
@@ -421,8 +432,8 @@ class Session:
 
         Raises HandlerError, HostLost, or BenchError when something cannot be restarted.
         """
-        if spec.variant._is_reference and spec.rate and spec.variant.key not in self._running:
-            self._running.add(spec.variant.key)
+        if spec.variant._is_reference and spec.rate and spec.variant not in self._running:
+            self._running.add(spec.variant)
             self._start(spec.variant)
         measured, failures = None, list[str]()
         try:

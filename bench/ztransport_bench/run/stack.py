@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
+
+import psutil
 
 from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.host._logs import ServerLog
@@ -188,8 +190,9 @@ class Stack:
         for fault in (status.get("error"), *(one.get("away") for one in status.get("brokers", ()))):
             if fault is not None:
                 raise BenchError(f"the {program.title} cannot serve: {fault}")
-        if self.boots_aside:
-            environment.pin(program.pid, core)
+        for pid in program.pids if self.boots_aside else ():
+            with suppress(psutil.NoSuchProcess):  # a child process of the user's start-up
+                environment.pin(pid, core)
         self.programs[role], self.pids[role] = program, program.pids
         self._listeners[role] = Endpoint(host, port_of(status["address"]))
         return self._listeners[role]
