@@ -1,6 +1,7 @@
 //! The request/reply load pattern, over persistent connections.
 
 use std::collections::VecDeque;
+use std::iter::repeat_n;
 
 use bytes::Bytes;
 use slab::Slab;
@@ -95,8 +96,14 @@ impl Pattern for Requests {
             Load::Open { rate, .. } => open_permits(spec, rate).div_ceil(spec.connections),
         };
         let numbers = 0..spec.connections as u32;
-        let each = 0..wanted.min(self.credit.requests(spec.payload_bytes)?);
-        self.permits = each.flat_map(|_| numbers.clone()).collect();
+        let each = wanted.min(self.credit.requests(spec.payload_bytes)?);
+        self.permits = match spec.load {
+            // Under steady load, a connection's replies arrive together, and so its next requests
+            // share a write. Dealt out in turns, they would begin in several TLS records, for each
+            // of which a proxy pays.
+            Load::Closed {} => numbers.flat_map(|number| repeat_n(number, each)).collect(),
+            Load::Open { .. } => repeat_n(numbers, each).flatten().collect(),
+        };
         Ok(())
     }
 
