@@ -121,3 +121,12 @@ def test_the_event_loop_is_found_although_the_code_catches_its_errors(name, patt
 def test_a_modules_imports_do_not_choose_the_event_loop_of_a_handler(tmp_path):
     (tmp_path / "mine.py").write_text(CODE.replace("import asyncio,", "import"))
     assert tried("handler", "awaits_nothing").custom.handler.loop == "asyncio"
+
+
+@pytest.mark.parametrize(("option", "name"), [("handler", "lacks_id"), ("servicer", "on_trio")])
+def test_an_error_names_the_event_loop_only_if_it_was_guessed(option, name):
+    with pytest.raises(BenchError, match=r"under .*trio.*guess.*--loop"):
+        tried(option, name)
+    with pytest.raises(BenchError) as raised:
+        tried(option, name, loop="trio")
+    assert "--loop" not in str(raised.value)

@@ -26,6 +26,16 @@ VARY = (
 SEPARATE = "Both sides of --before get the same messages: name their storage with BENCH_VARIANT."
 IS_SERVICER = "it looks like a servicer: give it to --servicer, with --method"
 IS_HANDLER = "--servicer names a handler, which reads a message: give it to --handler instead"
+GUESSED_LOOP = " under {} (a guess; --loop sets the event loop)"
+PUBLISHES_ON_TRIO = " under trio (publishing has no other --loop; asyncio needs another --pattern)"
+TRACEBACK = "Traceback (most recent call last)"
+
+
+def with_loop(failure: str, clause: str) -> str:
+    """Add a clause on the event loop to a failure, whose cause stays first and last."""
+    if clause and TRACEBACK not in failure:
+        return f"{failure.rstrip()}\nIt ran{clause}."
+    return failure.replace(TRACEBACK, TRACEBACK + clause, 1)
 
 
 def needs_other_loop(error: BaseException, loop: str) -> bool:

@@ -15,12 +15,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-import ztransport
 from ztransport_bench.host._profiler import Profiler
-from ztransport_bench.plan._checkout import is_installed
+from ztransport_bench.run import user_code
 
 CLEAR, TAKE, SAVE = "clear", "take", "save"
-OURS = (Path(ztransport.__file__).resolve().parent, Path(__file__).resolve().parents[1])
 
 Reply = Callable[[object], None]
 
@@ -34,7 +32,7 @@ def replying(reply: Reply, job_file: Path, module: str) -> Reply:
     """Wrap the function that reports a server's address, so that profiling begins with that."""
     if not marker(job_file).exists():
         return reply
-    profiler = Profiler(partial(_is_own, module.partition(".")[0]))
+    profiler = Profiler(partial(user_code._is_own, module))
 
     def reply_and_profile(status: object) -> None:
         threading.Thread(target=_obey, args=(profiler, reply), daemon=True).start()
@@ -42,12 +40,6 @@ def replying(reply: Reply, job_file: Path, module: str) -> Reply:
         profiler.attach()
 
     return reply_and_profile
-
-
-def _is_own(package: str, module: str, file: Path) -> bool:
-    if any(map(file.is_relative_to, OURS)):
-        return False
-    return module.partition(".")[0] == package or not is_installed(file)
 
 
 def _obey(profiler: Profiler, reply: Reply) -> None:

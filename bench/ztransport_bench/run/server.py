@@ -15,6 +15,7 @@ import logging
 import math
 import os
 import pickle
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -31,7 +32,14 @@ from ztransport.broker import Broker, open_broker
 from ztransport_bench.host import _opened_files
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.handler import TIMESTAMP_BYTES, Handler
-from ztransport_bench.run import _mistakes, _profiled_server, _servicer, _start_up, user_code
+from ztransport_bench.run import (
+    _loops,
+    _mistakes,
+    _profiled_server,
+    _servicer,
+    _start_up,
+    user_code,
+)
 from ztransport_bench.run.order_broker import LIMITS
 
 __all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
@@ -142,16 +150,12 @@ class Failures(logging.Handler):
                 self.keep(error)
                 raise
 
-        return call_async if _is_async(function) else call
+        return call_async if _loops.is_async(function) else call
 
 
 def failure_file(job_file: Path) -> Path:
     """Return the file in which a server saves its handler's traceback."""
     return job_file.with_suffix(".failure")
-
-
-def _is_async(function: Function) -> bool:
-    return any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
 
 
 def _run(loop: str | None, main: Callable[[], Awaitable[T]]) -> T:
@@ -172,14 +176,30 @@ class _Process:
         self._job, self._failures, self._reply = job, failures, reply
         self._subject = job.method or SUBJECT
         self._watchdog = _start_up.Watchdog(job.start_s_max, self._report)
+        self._tried: list[str] = []
+        """The event loops of the trial so far."""
+        self._loops_at_import = set[str]()
+        self._preloaded = {*sys.modules}
         begun = time.monotonic()
         with self._watchdog:
             self._function = job.handler.load()
         self._import_s = time.monotonic() - begun
 
     def _report(self, text: str) -> None:
+        text = _mistakes.with_loop(text, self._loop_clause())
         self._failures.save(text)
         self._reply({"error": text})
+
+    def _loop_clause(self) -> str:
+        """Name the trial's event loops, unless the user chose one."""
+        if not self._tried:
+            return ""
+        if self._job.handler.loop is None:
+            return _mistakes.GUESSED_LOOP.format(" and then ".join(self._tried))
+        return _mistakes.PUBLISHES_ON_TRIO if self._may_need_asyncio() else ""
+
+    def _may_need_asyncio(self) -> bool:
+        return self._job.publishes and self._used_loops() == {"asyncio"}
 
     async def _host(self, node: zt.Node, ready: Function) -> None:
         """Install the user's code, and serve.
@@ -228,7 +248,8 @@ class _Process:
 
     def check(self) -> None:
         """Find an event loop that can run the code: its awaitables may work in only one."""
-        if not (self._job.method or _is_async(self._function)):
+        self._loops_at_import = self._used_loops()
+        if not (self._job.method or _loops.is_async(self._function)):
             self._function = partial(_refusing_servicer, self._function)
         logging.getLogger("ztransport").propagate = False  # The user's log would repeat the error.
         try:
@@ -244,19 +265,21 @@ class _Process:
         samples = itertools.cycle(self._job.samples)
         tracebacks = {}
         silence = None
-        for loop in self._loops():
+        for loop in self._candidates():
+            self._tried.append(loop)
             error = self._failure_under(loop, samples)
             if isinstance(error, _NoReply):
-                silence = BenchError(f"{self._job.handler.title} does not answer: {error}")
+                silence = error
                 if not isinstance(error.__cause__, zt.DeadlineExceeded):
                     break
-            elif _mistakes.needs_other_loop(error, loop):
+            elif _mistakes.needs_other_loop(error, loop) or self._revised(loop) != loop:
                 tracebacks[loop] = self._failures.take()
             else:
-                self._reply({"error": str(error)})
+                self._report(self._failures.take())
                 return
         if silence:
-            raise silence
+            title = self._job.handler.title
+            raise BenchError(f"{title} does not answer{self._loop_clause()}: {silence}")
         self._report(_by_loop(tracebacks))
 
     def _failure_under(self, loop: str, samples: Iterator[bytes]) -> BaseException:
@@ -278,18 +301,27 @@ class _Process:
         assert failures._error is not None  # `_try` ends only with an exception
         return failures._error
 
-    def _loops(self) -> list[str]:
+    def _used_loops(self) -> set[str]:
+        """Return the event loops that the code uses. Its calls may have imported the first one."""
+        job = self._job
+        imported = {*sys.modules} - self._preloaded
+        return self._loops_at_import or _loops.used(
+            self._function, job.handler.module, imported, is_servicer=bool(job.method)
+        )
+
+    def _candidates(self) -> list[str]:
         """List the event loops to try, the likelier first."""
         job = self._job
         if job.handler.loop:
             return [job.handler.loop]
-        prefers_trio = job.is_cluster or not (job.method or _is_async(self._function))
-        # On the wrong loop, code may catch the error, take long to start, or leave a lock behind.
-        module = getattr(inspect.unwrap(self._function), "__globals__", {})
-        names = module if job.method else user_code._names_in_coroutines(self._function)
-        if ("trio" in names) != ("asyncio" in names):
-            prefers_trio = "trio" in names
+        prefers_trio = job.is_cluster or not (job.method or _loops.is_async(self._function))
+        if len(used := self._used_loops()) == 1:
+            prefers_trio = "trio" in used
         return ["trio", "asyncio"] if prefers_trio else ["asyncio", "trio"]
+
+    def _revised(self, loop: str) -> str:
+        """Correct the first guess by the modules that the code imported only when it was called."""
+        return self._candidates()[0] if self._tried == [loop] else loop
 
     async def _try(self, loop: str, samples: Iterator[bytes]) -> None:
         """Call the code a few times, report its timing, and serve until the process is ended."""
@@ -302,7 +334,7 @@ class _Process:
             timed = await _timed(self._job, node, handle, samples)
             self._failures.take()
             code = user_code._facts(with_modules=self._job._is_paired)
-            self._reply({"loop": loop, "start_s": start_s, **code, **timed})
+            self._reply({"loop": self._revised(loop), "start_s": start_s, **code, **timed})
 
         async with zt.open_node("127.0.0.1:0", cluster="check", node_id="server", tls=None) as node:
             await self._host(node, ready)
@@ -372,7 +404,7 @@ async def _timed(
         raise _NoReply(remedy if is_unknown else error) from error
     if handle is None:  # Whether a servicer's handler blocks or awaits is unknown.
         return {"busy_s": seconds}
-    busy_s = cpu_s if _is_async(handle) and not job.publishes else seconds
+    busy_s = cpu_s if _loops.is_async(handle) and not job.publishes else seconds
     blocked_s = busy_s - cpu_s
     return {"busy_s": busy_s, "blocked_s": blocked_s if blocked_s >= BLOCKED_S_MIN else 0.0}
 

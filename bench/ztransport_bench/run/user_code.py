@@ -10,10 +10,10 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
+import ztransport
 from ztransport_bench.host import _opened_files
-from ztransport_bench.plan._checkout import INSTALLED
+from ztransport_bench.plan._checkout import INSTALLED, is_installed
 
 __all__ = ["answering", "described", "digest", "of_servicer"]
 
@@ -23,6 +23,7 @@ OWN_FRAMES = (
     str(Path(inspect.__file__).with_name("importlib")),
 )
 OWN_PACKAGES = {"__main__", "ztransport", "ztransport_bench", *sys.stdlib_module_names}
+_OUR_FOLDERS = (Path(ztransport.__file__).resolve().parent, Path(__file__).resolve().parents[1])
 
 
 def answering() -> Callable[[object], None]:
@@ -81,16 +82,11 @@ def digest() -> str:
     return hashlib.sha256(ascii(sorted(facts)).encode()).hexdigest()
 
 
-def _names_in_coroutines(function: Callable[..., object]) -> set[str]:
-    """Return the names that an ``async def`` uses, itself or through global ones that it names."""
-    names = set[str]()
-    functions: list[Any] = [function]
-    for one in map(inspect.unwrap, functions):
-        if inspect.iscoroutinefunction(one) and hasattr(one, "__globals__"):
-            new = {*one.__code__.co_names} - names
-            names |= new
-            functions += filter(inspect.isfunction, map(one.__globals__.get, sorted(new)))
-    return names
+def _is_own(handler_module: str, module: str, file: Path) -> bool:
+    """Whether a module is the user's: in the handler's package, or not installed."""
+    if any(map(file.is_relative_to, _OUR_FOLDERS)):
+        return False
+    return module.partition(".")[0] == handler_module.partition(".")[0] or not is_installed(file)
 
 
 def _facts(*, with_modules: bool) -> dict[str, object]:
