@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from tests.support.repositories import write
+from ztransport_bench import answer, measure
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.run import _loops
@@ -115,3 +116,9 @@ def test_a_handler_that_uses_neither_loop_stays_under_trio_in_a_cluster(tmp_path
 def test_the_error_of_an_asyncio_client_says_that_publishing_needs_trio(tmp_path):
     with pytest.raises(BenchError, match=r"cache is down\n.*under trio.*another --pattern"):
         loop_of(hiding(tmp_path, "publish", "asyncio", RAISES))
+
+
+def test_publishing_warns_that_it_may_have_measured_an_asyncio_clients_fallback(tmp_path):
+    short = {"blocks": 1, "seconds": 0.1, "rate": 200, "in_flight": 1, "variant": "tls"}
+    runs = measure(**hiding(tmp_path, "publish", "asyncio", FALLS_BACK), **short)
+    assert "this measured its fallback" in answer(runs).notes[0]

@@ -58,6 +58,8 @@ class Handler:
     _before: str = ""
     """The name of the earlier code, if this function is part of it."""
     _checkout: Checkout | None = None
+    _may_need_asyncio: bool = False
+    """Whether it imports asyncio, although its pattern runs it under Trio."""
 
     @property
     def module(self) -> str:

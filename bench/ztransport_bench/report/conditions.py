@@ -69,6 +69,7 @@ def command(manifest: Record) -> str:
 def notes(summary: Summary) -> list[str]:
     """List the caveats about the machine, proxies and repetitions, the most important first."""
     return [
+        *_of_loop(summary.manifest),
         *_of_machines(summary.manifest),
         *_of_background(summary),
         *dict.fromkeys(_of_cores(summary)),
@@ -136,6 +137,15 @@ def _of_background(summary: Summary) -> Iterator[str]:
         text += " Only the CPU times that compare the two sides include it."
     is_busy = coverage._machine(summary) == coverage._BUSY
     yield f"{text} It can also make the machine look busy." if is_busy else text
+
+
+def _of_loop(manifest: Record) -> Iterator[str]:
+    if (manifest["scenario"].get("custom") or {}).get("may_need_asyncio"):
+        yield (
+            "Your code or its libraries import asyncio, but publishing runs under Trio. If it "
+            "catches an asyncio client's errors, this measured its fallback: give another "
+            "--pattern."
+        )
 
 
 def _of_database(summary: Summary) -> Iterator[str]:

@@ -334,6 +334,7 @@ class _Process:
             timed = await _timed(self._job, node, handle, samples)
             self._failures.take()
             code = user_code._facts(with_modules=self._job._is_paired)
+            code["_may_need_asyncio"] = self._may_need_asyncio()
             self._reply({"loop": self._revised(loop), "start_s": start_s, **code, **timed})
 
         async with zt.open_node("127.0.0.1:0", cluster="check", node_id="server", tls=None) as node:
