@@ -179,3 +179,15 @@ def test_a_report_and_its_page_analyse_each_side_once(tmp_path):
 def test_a_check_fails_a_dearer_change_and_passes_no_doubtful_one(tmp_path, new, options, code):
     compared(tmp_path, new)
     assert cli.main(["report", str(tmp_path), "--json", "--check", *options]) == code
+
+
+@pytest.mark.parametrize("old_side", ["before", "after"], ids=["paired", "separate"])
+def test_different_event_loops_are_named_once_beside_the_verdict(tmp_path, old_side):
+    runs = side(tmp_path / "a", old_side, 1), side(tmp_path / "b", "after", 1)
+    old, new = (run.manifest["scenario"]["custom"]["handler"] for run in runs)
+    old["loop"] = new["loop"] = "trio"
+    assert "--loop" not in compare.of(*runs).verdict
+    new["loop"] = "asyncio"
+    verdict = compare.of(*runs).verdict
+    assert "under trio and the new under asyncio" in verdict
+    assert verdict.count("--loop") == 1

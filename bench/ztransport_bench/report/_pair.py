@@ -171,6 +171,7 @@ def answer_with(found: Result | None, summary: Summary) -> Answer:
 
 def notes(old: Record, new: Record) -> Iterator[str]:
     """Name what can make the two sides differ less, or more, than their code does."""
+    yield from of_loops(old, new)
     pair = new["pair"]
     if pair.get("is_identical"):
         yield "Both sides imported identical code."
@@ -186,6 +187,17 @@ def notes(old: Record, new: Record) -> Iterator[str]:
         yield (
             "The checkouts are on different file systems. If your code writes files there, name a "
             "checkout beside yours."
+        )
+
+
+def of_loops(*manifests: Record) -> Iterator[str]:
+    """Name the event loops of an earlier and a new record, if they differ."""
+    works = (one["scenario"].get("custom") or {} for one in manifests)
+    was, now = ((work.get("handler") or {}).get("loop") for work in works)
+    if was and now and was != now:
+        yield (
+            f"The earlier code ran under {was} and the new under {now}, which differ in cost. "
+            "Unless that is your change, measure both with the same --loop."
         )
 
 

@@ -84,6 +84,8 @@ class RunComparison:
             parts.append("The machines differ: A and B ran on different processors.")
         if self._conclusion:
             parts.insert(0, self._conclusion)
+        else:
+            parts += _pair.of_loops(*(one.manifest for one in self.summaries))
         if self.doubts:
             cause = "chance" if self._conclusion else "the correction for drift or chance"
             parts.append(
