@@ -95,7 +95,7 @@ class Pair:
         files = [side.path / _pairs.PROFILE for side in (self._new, self.earlier)]
         found: Record = {"is_saved": False, "grown": []}
         with suppress(BenchError, OSError):
-            found = {"is_saved": True, "grown": _profiles.take(session, spec, cpu, files)}
+            found = {"is_saved": True, **_profiles.take(session, spec, cpu, files)}
         with suppress(BenchError):
             self._new.update(pair=self._sides[AFTER] | {"profile": found})
 

@@ -23,7 +23,7 @@ BUSY_SHARE = 0.5
 """The profiler slows a server severalfold, so the rate is lowered to this share of its core."""
 
 
-def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> list[Record]:
+def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> Record:
     """Save the new and the earlier code's profile, and return the functions that explain `cpu`.
 
     Both sides get the same messages at one rate, in turns. Raises BenchError.
@@ -47,7 +47,8 @@ def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> l
         if not file.exists():
             raise BenchError("the server has a profiler of its own")
     names = _growth.grown(rounds, count, cpu.a, cpu.b)
-    return [dict(zip(("file", "line", "name"), places[name], strict=True)) for name in names]
+    grown = [dict(zip(("file", "line", "name"), places[name], strict=True)) for name in names]
+    return {"grown": grown}
 
 
 def _lightened(session: Session, spec: Asked) -> Asked:
