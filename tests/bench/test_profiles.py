@@ -83,3 +83,33 @@ def test_cpu_time_goes_to_the_innermost_named_function_beside_another_profiler(t
     write(program := tmp_path / "program.py", PROGRAM)
     dearest = json.loads(subprocess.check_output([sys.executable, program]))
     assert sorted(dearest) == ["__main__:has_lambda", "__main__:spin"]
+
+
+WORKER = """
+import json, queue, threading
+from ztransport_bench.host._profiler import Profiler
+
+def warm_up():
+    pass
+
+def work():
+    warm_up()
+    is_waiting.set()
+    sum(range(jobs.get()))
+
+profiler = Profiler(lambda module, _: module == "__main__")
+jobs, is_waiting = queue.SimpleQueue(), threading.Event()
+(worker := threading.Thread(target=work)).start()
+is_waiting.wait()
+profiler.attach()
+jobs.put(1_000_000)
+worker.join()
+print(json.dumps(profiler.take_seconds()))
+"""
+
+
+def test_a_running_thread_is_profiled_only_after_the_warm_up(tmp_path):
+    write(program := tmp_path / "program.py", WORKER)
+    seconds = json.loads(subprocess.check_output([sys.executable, program]))
+    assert "__main__:work" in seconds
+    assert "__main__:warm_up" not in seconds

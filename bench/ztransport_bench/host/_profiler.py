@@ -21,7 +21,9 @@ from typing import Any
 
 Key = tuple[str, int, str]
 """A function as `pstats` names it: file, line and name."""
-OUTSIDE: Key = ("~", 0, "<event loop or thread>")
+BUILT_IN = "~"
+"""The file of a compiled function."""
+OUTSIDE: Key = (BUILT_IN, 0, "<event loop or thread>")
 ANONYMOUS = re.compile(r"(\.<\w+>)+$")
 """What a lambda or comprehension adds to the qualified name of its function."""
 
@@ -46,10 +48,11 @@ class _Call:
 
 
 class Profiler:
-    """Profiles the threads that start after its creation, and the one that calls `attach`."""
+    """From `attach` on, profiles the thread that calls it and those younger than the profiler."""
 
     def __init__(self, is_own: Callable[[str, Path], bool]) -> None:
         self._is_own = is_own
+        self._is_attached = False
         self._main = _Thread(self._identify)
         self._threads = [self._main]
         self._known: dict[int, tuple[Key, str, CodeType]] = {}
@@ -59,7 +62,8 @@ class Profiler:
         os.register_at_fork(after_in_child=lambda: sys.setprofile(None))
 
     def attach(self) -> None:
-        """Profile the calling thread, unless the program has a profiler of its own there."""
+        """Begin to profile, except where the program has a profiler of its own."""
+        self._is_attached = True
         if sys.getprofile() is None:
             sys.setprofile(self._main.note)
 
@@ -68,11 +72,13 @@ class Profiler:
         """Whether the program's own profiler has had that thread since `clear`."""
         return not any(edge.calls for edge in list(self._main.edges.values()))
 
-    def _begin_thread(self, *event: Any) -> None:
-        thread = _Thread(self._identify)
-        self._threads.append(thread)
-        thread.note(*event)
-        sys.setprofile(thread.note)
+    def _begin_thread(self, frame: FrameType, event: str, function: Any) -> None:
+        """Wait for `attach` in a thread's hook, which Python 3.11 lets no other thread set."""
+        if self._is_attached:
+            thread = _Thread(self._identify)
+            self._threads.append(thread)
+            thread.note(frame, event, function)
+            sys.setprofile(thread.note)
 
     def _identify(self, frame: FrameType) -> tuple[Key, str, CodeType]:
         """Return a frame's function, and its name as an owner, which is empty for a library's."""
@@ -149,26 +155,39 @@ class _Thread:
         self._clock_s += spent_s
         self._current.edge.own_s += spent_s
         self.owned_s[self._current.owner] += spent_s
-        if event == "call":
-            key, owner, _ = self._identify(frame)
-            self._calls[id(frame)] = self._enter(key, owner, frame.f_back)
-        elif event == "c_call":
-            key = "~", 0, f"<{function.__qualname__}>"
-            self._calls[id(frame)] = self._enter(key, "", frame)
-        else:
-            self._leave(self._calls.pop(id(frame), self._outside))
-            if event != "return":
-                self._calls[id(frame)] = self._current
+        if event == "call":  # Another profiler may have got the return of a frame with this id.
+            self._calls.pop(id(frame), None)
+        self._current = self._call_of(frame)
+        if event == "c_call":
+            key = BUILT_IN, 0, f"<{function.__qualname__}>"
+            self._current = self._enter(key, "", self._current)
+            self._calls[id(frame)] = self._current
+        elif event == "return":
+            self._leave(self._calls.pop(id(frame)))
+        elif self._current.key[0] == BUILT_IN:  # One that began before `attach` is unknown.
+            self._leave(self._current)
+            self._calls[id(frame)] = self._current
         self._resumed_s = time.thread_time()
 
-    def _enter(self, key: Key, owner: str, calling_frame: FrameType | None) -> _Call:
-        caller = self._calls.get(id(calling_frame), self._outside)
+    def _call_of(self, frame: FrameType | None) -> _Call:
+        """Return a frame's running call. Enter it if it is new, after callers that are new too."""
+        unknown = []
+        while frame and id(frame) not in self._calls:
+            unknown.append(frame)
+            frame = frame.f_back
+        call = self._calls[id(frame)] if frame else self._outside
+        for one in reversed(unknown):
+            key, owner, _ = self._identify(one)
+            call = self._enter(key, owner, call)
+            self._calls[id(one)] = call
+        return call
+
+    def _enter(self, key: Key, owner: str, caller: _Call) -> _Call:
         edge = self.edges[caller.key, key]
         edge.calls += 1
         edge.primitive_calls += not self._depths[key]
         self._depths[key] += 1
-        self._current = _Call(key, owner or caller.owner, edge, self._clock_s, caller)
-        return self._current
+        return _Call(key, owner or caller.owner, edge, self._clock_s, caller)
 
     def _leave(self, call: _Call) -> None:
         self._depths[call.key] -= 1

@@ -13,7 +13,7 @@ from ztransport_bench.analysis.record import Record
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.processes import Role
 from ztransport_bench.run import _turns
-from ztransport_bench.run._profiled_server import CLEAR, SAVE, TAKE
+from ztransport_bench.run._profiled_server import ATTACH, CLEAR, SAVE, TAKE
 from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked, Measured
 from ztransport_bench.run.session import Session
 
@@ -30,9 +30,11 @@ def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> R
     """
     session.hosts.broker._profile_next_servers()
     session.restart(session.generation + 1)
+    _warm_up(session, spec)
+    servers = [_server(session, _turns.of_side(spec, is_before=side)) for side in (False, True)]
+    _command(servers, ATTACH)
     spec = _lightened(session, spec)
     _loaded(session, spec)
-    servers = [_server(session, _turns.of_side(spec, is_before=side)) for side in (False, True)]
     _command(servers, CLEAR)
     rounds: list[_growth.Round] = []
     count = 0.0
@@ -51,11 +53,20 @@ def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> R
     return {"grown": grown}
 
 
+def _warm_up(session: Session, spec: Asked) -> None:
+    """Let the first messages fill caches and pools, which takes far too long under the profiler."""
+    _turns.measured(session, _probe(spec))  # Its replies may come too late.
+    _turns.measured(session, spec)
+
+
+def _probe(spec: Asked) -> Asked:
+    single = replace(spec.work, connections=1, publishers=1, window=1)
+    return Asked(spec.variant, single, None, PROBE_S, WINDOW_S, calls_max=PROBE_CALLS)
+
+
 def _lightened(session: Session, spec: Asked) -> Asked:
     """Return a short window at a rate that both sides carry under the profiler."""
-    single = replace(spec.work, connections=1, publishers=1, window=1)
-    probe = Asked(spec.variant, single, None, PROBE_S, WINDOW_S, calls_max=PROBE_CALLS)
-    sides = (one.spent.cpu_us_per(one.said["sent"]) for one in _loaded(session, probe))
+    sides = (one.spent.cpu_us_per(one.said["sent"]) for one in _loaded(session, _probe(spec)))
     most = BUSY_SHARE * 1e6 / max(cpu_us["broker"] or 1.0 for cpu_us in sides)
     rate = min(spec.rate or most, most)
     seconds = max(WINDOW_S, SENDS_MIN / rate)
