@@ -4,7 +4,9 @@ import random
 
 import pytest
 
+from ztransport_bench.analysis import _causes
 from ztransport_bench.analysis._growth import grown
+from ztransport_bench.host._profiler import Owner
 
 OLD = {"handle": 5, "parse": 20, "sign": 75}
 
@@ -41,3 +43,35 @@ def test_at_most_three_functions_are_named_and_none_from_few_rounds():
     changes = {"a": 50, "b": 60, "c": 70, "d": 80}
     assert named(changes, 100, seed=0) == ["d", "c", "b"]
     assert named(changes, 100, seed=0, count=5) == []
+
+
+def in_library(library, inner, caller="api:check"):
+    return str(Owner(caller, library, inner, "schema:validate"))
+
+
+WALK = in_library("schema", "schema:walk")
+MATCH = in_library("schema", "schema:match")
+MOVED = in_library("schema", "schema.core:walk")
+FOR_AUDIT = in_library("schema", "schema:match", "api:audit")
+INDIRECT = in_library("refs", "refs:resolve")
+
+
+@pytest.mark.parametrize(
+    ("changes", "calls", "owners"),
+    [
+        pytest.param({MATCH: 50}, 1, [MATCH], id="dearer"),
+        pytest.param({MATCH: 15, FOR_AUDIT: 40}, 1, [FOR_AUDIT], id="for another caller"),
+        pytest.param({WALK: 0, MOVED: 60, MATCH: 50}, 1, [MATCH], id="beside a moved function"),
+        pytest.param({INDIRECT: 40}, 1, [INDIRECT], id="indirect"),
+        pytest.param({"api:check": 90}, 1, [], id="own code"),
+        pytest.param({"api:check": 10, MATCH: 50}, 1, [], id="work moved into it"),
+        pytest.param({"": 10, MATCH: 50}, 1, [], id="work moved from the rest of the server"),
+        pytest.param({WALK: 120, MATCH: 20}, 2, [], id="called twice"),
+        pytest.param({WALK: 120, MATCH: 60}, 2, [MATCH], id="called twice and dearer"),
+    ],
+)
+def test_a_library_is_named_only_if_it_got_dearer_itself(changes, calls, owners):
+    old = {"": 50, "api:check": 50, WALK: 60, MATCH: 10}
+    entries = [{"schema:validate": calls}, {"schema:validate": 1}]
+    rounds = _causes.at_equal_use([(old | changes, old)] * 6, entries)
+    assert [*map(str, _causes.libraries(rounds, 6e6, 200, 240))] == owners

@@ -2,7 +2,7 @@
 
 cProfile does not fit a server that is not ours. Since Python 3.12 it mixes all threads' calls on
 one stack, and makes a second profiler raise. Its output also cannot say on whose behalf a library
-worked. Here every moment is charged to an *owner*: the innermost function of the user.
+worked. Here every moment is charged to an `Owner`.
 """
 
 from __future__ import annotations
@@ -17,15 +17,43 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 Key = tuple[str, int, str]
 """A function as `pstats` names it: file, line and name."""
 BUILT_IN = "~"
 """The file of a compiled function."""
 OUTSIDE: Key = (BUILT_IN, 0, "<event loop or thread>")
+ENVIRONMENT = re.compile(r".*(site|dist)-packages/")
 ANONYMOUS = re.compile(r"(\.<\w+>)+$")
 """What a lambda or comprehension adds to the qualified name of its function."""
+
+
+class Owner(NamedTuple):
+    """Whom a moment is charged to. Functions are named MODULE:NAME, and any part can be empty.
+
+    Only changed libraries count. The time of any other goes to its caller, which chose to call it.
+    """
+
+    function: str = ""
+    """The innermost function of the user."""
+    distribution: str = ""
+    """The library that defines `inner`."""
+    inner: str = ""
+    """The innermost function of a library below `function`."""
+    entry: str = ""
+    """The outermost one."""
+
+    def __str__(self) -> str:
+        return "|".join(self).rstrip("|")
+
+    @classmethod
+    def parsed(cls, text: str) -> Owner:
+        """Reverse `str`."""
+        return cls(*text.split("|", 3))
+
+
+NOBODY = Owner()
 
 
 @dataclass(slots=True)
@@ -41,7 +69,7 @@ class _Edge:
 @dataclass(slots=True)
 class _Call:
     key: Key
-    owner: str
+    owner: Owner
     edge: _Edge
     begun_s: float
     caller: _Call | None
@@ -53,13 +81,21 @@ class Profiler:
     def __init__(self, is_own: Callable[[str, Path], bool]) -> None:
         self._is_own = is_own
         self._is_attached = False
-        self._main = _Thread(self._identify)
+        self._library_of: Callable[[Path], str] = lambda _: ""
+        self._main = _Thread(self)
         self._threads = [self._main]
-        self._known: dict[int, tuple[Key, str, CodeType]] = {}
+        self._known: dict[int, tuple[Key, Owner, CodeType]] = {}
+        self._built_in: dict[tuple[str, str], tuple[Key, Owner]] = {}
         self.places: dict[str, Key] = {}
-        """Where each owner is defined."""
+        """Where the owners' functions are defined."""
+        self.entries = Counter[str]()
+        """The calls of each `Owner.entry` since `clear`."""
         threading.setprofile(self._begin_thread)
         os.register_at_fork(after_in_child=lambda: sys.setprofile(None))
+
+    def watch(self, library_of: Callable[[Path], str]) -> None:
+        """Before `attach`, set the function that names a file's library if that has changed."""
+        self._library_of = library_of
 
     def attach(self) -> None:
         """Begin to profile, except where the program has a profiler of its own."""
@@ -75,29 +111,51 @@ class Profiler:
     def _begin_thread(self, frame: FrameType, event: str, function: Any) -> None:
         """Wait for `attach` in a thread's hook, which Python 3.11 lets no other thread set."""
         if self._is_attached:
-            thread = _Thread(self._identify)
+            thread = _Thread(self)
             self._threads.append(thread)
             thread.note(frame, event, function)
             sys.setprofile(thread.note)
 
-    def _identify(self, frame: FrameType) -> tuple[Key, str, CodeType]:
-        """Return a frame's function, and its name as an owner, which is empty for a library's."""
+    def identify(self, frame: FrameType) -> tuple[Key, Owner, CodeType]:
+        """Return a frame's function, and the parts of an owner that it sets."""
         code = frame.f_code
         if known := self._known.get(id(code)):
             return known
         file = code.co_filename.removeprefix(f"{Path.cwd()}/")
         module = str(frame.f_globals.get("__name__"))
-        owner = ""
+        place = file, code.co_firstlineno, ANONYMOUS.sub("", code.co_qualname)
         if not file.startswith("<") and self._is_own(module, Path(file).resolve()):
-            place = file, code.co_firstlineno, ANONYMOUS.sub("", code.co_qualname)
-            owner = f"{module}:{place[2]}"
-            self.places[owner] = min(place, self.places.get(owner, place))
+            owner = Owner(self._named(module, place))
+        else:
+            owner = self._in_library(module, place)
         # The code object is kept, so that no other gets its id.
         self._known[id(code)] = (file, code.co_firstlineno, code.co_name), owner, code
         return self._known[id(code)]
 
+    def identify_built_in(self, function: Any) -> tuple[Key, Owner]:
+        """Like `identify`, for a compiled function or method."""
+        module = str(function.__module__ or getattr(type(function.__self__), "__module__", ""))
+        name = function.__qualname__
+        if (module, name) not in self._built_in:
+            file = getattr(sys.modules.get(module), "__file__", None)
+            owner = self._in_library(module, (file, 0, name)) if file else NOBODY
+            self._built_in[module, name] = (BUILT_IN, 0, f"<{name}>"), owner
+        return self._built_in[module, name]
+
+    def _in_library(self, module: str, place: Key) -> Owner:
+        file, line, name = place
+        if not (library := self._library_of(Path(file).resolve())):
+            return NOBODY
+        return Owner("", library, self._named(module, (ENVIRONMENT.sub("", file), line, name)))
+
+    def _named(self, module: str, place: Key) -> str:
+        name = f"{module}:{place[2]}"
+        self.places[name] = min(place, self.places.get(name, place))
+        return name
+
     def clear(self) -> None:
         """Forget the calls so far."""
+        self.entries.clear()
         for thread in self._threads:
             for edge in list(thread.edges.values()):
                 edge.calls = edge.primitive_calls = 0
@@ -110,8 +168,7 @@ class Profiler:
             seconds = thread.owned_s
             thread.owned_s = defaultdict(float)
             for owner, own_s in seconds.copy().items():
-                total[owner] += own_s
-        total.pop("", None)
+                total[str(owner)] += own_s
         return total
 
     def stats(self) -> dict[Key, tuple[Any, ...]]:
@@ -138,14 +195,14 @@ def _added(*rows: tuple[float, ...]) -> tuple[float, ...]:
 class _Thread:
     """The calls of one thread. They are found by their frames, since greenlets switch stacks."""
 
-    def __init__(self, identify: Callable[[FrameType], tuple[Key, str, CodeType]]) -> None:
+    def __init__(self, profiler: Profiler) -> None:
         self.edges = defaultdict[tuple[Key, Key], _Edge](_Edge)
-        self.owned_s = defaultdict[str, float](float)
-        self._identify = identify
+        self.owned_s = defaultdict[Owner, float](float)
+        self._profiler = profiler
         self._depths = Counter[Key]()
         self._calls: dict[int, _Call] = {}
         """The running call of each frame: its own, or that of a built-in function."""
-        self._current = self._outside = _Call(OUTSIDE, "", _Edge(), 0.0, None)
+        self._current = self._outside = _Call(OUTSIDE, NOBODY, _Edge(), 0.0, None)
         self._clock_s = 0.0
         """The thread's CPU time without the profiler's."""
         self._resumed_s = time.thread_time()
@@ -159,8 +216,8 @@ class _Thread:
             self._calls.pop(id(frame), None)
         self._current = self._call_of(frame)
         if event == "c_call":
-            key = BUILT_IN, 0, f"<{function.__qualname__}>"
-            self._current = self._enter(key, "", self._current)
+            key, owner = self._profiler.identify_built_in(function)
+            self._current = self._enter(key, owner, self._current)
             self._calls[id(frame)] = self._current
         elif event == "return":
             self._leave(self._calls.pop(id(frame)))
@@ -175,19 +232,30 @@ class _Thread:
         while frame and id(frame) not in self._calls:
             unknown.append(frame)
             frame = frame.f_back
-        call = self._calls[id(frame)] if frame else self._outside
+        # A greenlet's first frame has no caller. It works for the call that switched to it.
+        call = self._calls[id(frame)] if frame else self._current
         for one in reversed(unknown):
-            key, owner, _ = self._identify(one)
+            key, owner, _ = self._profiler.identify(one)
             call = self._enter(key, owner, call)
             self._calls[id(one)] = call
         return call
 
-    def _enter(self, key: Key, owner: str, caller: _Call) -> _Call:
+    def _enter(self, key: Key, owner: Owner, caller: _Call) -> _Call:
         edge = self.edges[caller.key, key]
         edge.calls += 1
         edge.primitive_calls += not self._depths[key]
         self._depths[key] += 1
-        return _Call(key, owner or caller.owner, edge, self._clock_s, caller)
+        return _Call(key, self._below(caller.owner, owner), edge, self._clock_s, caller)
+
+    def _below(self, caller: Owner, called: Owner) -> Owner:
+        """Return the owner of a call, and count the call if it enters a library."""
+        if not called.distribution:
+            return called if called.function else caller
+        if not caller.entry:
+            self._profiler.entries[called.inner] += 1
+        return Owner(
+            caller.function, called.distribution, called.inner, caller.entry or called.inner
+        )
 
     def _leave(self, call: _Call) -> None:
         self._depths[call.key] -= 1

@@ -86,9 +86,15 @@ class Result:
         if not profile["is_saved"]:
             yield "There is no profile: a server failed under the profiler, or has its own."
             return
-        names = ["{name} ({file}:{line})".format_map(one) for one in profile["grown"]]
-        unsure = "The profiles single out none of your functions."
-        yield f"CPU time grew most in {words.listed(names)}." if names else unsure
+        libraries = profile.get("libraries", [])
+        yield from map(_of_library, libraries)
+        if libraries and profile["code_differs"]:
+            yield "Your code has changed too, and may ask more of its libraries."
+        callers = [one["caller"] for one in libraries]
+        if names := [_place(one) for one in profile["grown"] if one not in callers]:
+            yield f"CPU time {'also grew' if libraries else 'grew most'} in {words.listed(names)}."
+        elif not libraries:
+            yield "The profiles single out none of your functions."
         yield f"See {_pairs.PROFILE} and {_pairs.BEFORE}/{_pairs.PROFILE} in the run's folder."
 
     def refusals(self) -> list[str]:
@@ -199,6 +205,22 @@ def of_loops(*manifests: Record) -> Iterator[str]:
             f"The earlier code ran under {was} and the new under {now}, which differ in cost. "
             "Unless that is your change, measure both with the same --loop."
         )
+
+
+def _of_library(library: Record) -> str:
+    was = library["earlier_version"] or "not installed"
+    if was == library["version"]:
+        was += " with other code"
+    caller = f", called from your {_place(library['caller'])}" if library["caller"] else ""
+    return (
+        f"CPU time grew in the library {library['name']} {library['version']} (before: {was}), "
+        f"most in {_place(library['function'])}{caller}."
+    )
+
+
+def _place(function: Record) -> str:
+    where = "{file}:{line}".format_map(function) if function["line"] else "compiled"
+    return f"{function['name']} ({where})"
 
 
 def _some(names: Sequence[str]) -> str:

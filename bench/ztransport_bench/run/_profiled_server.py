@@ -13,12 +13,14 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
+from ztransport_bench.host._distributions import Distributions
 from ztransport_bench.host._profiler import Profiler
 from ztransport_bench.run import user_code
 
+LIBRARIES = "libraries"
 ATTACH = "attach"
 CLEAR, TAKE, SAVE = "clear", "take", "save"
 
@@ -39,7 +41,7 @@ def replying(reply: Reply, job_file: Path, module: str) -> Reply:
     def reply_and_obey(status: object) -> None:
         reply(status)
         if isinstance(status, dict) and "address" in status:
-            arguments = profiler, _loop_scheduler(), reply
+            arguments = _Commands(profiler), reply
             threading.Thread(target=_obey, args=arguments, daemon=True).start()
 
     return reply_and_obey
@@ -54,15 +56,46 @@ def _loop_scheduler() -> Callable[..., object]:
     return trio.lowlevel.current_trio_token().run_sync_soon
 
 
-def _obey(profiler: Profiler, in_loop: Callable[..., object], reply: Reply) -> None:
+class _Commands:
+    """Has a method for each command. It must be created in the server's event loop."""
+
+    def __init__(self, profiler: Profiler) -> None:
+        self._profiler = profiler
+        self._in_loop = _loop_scheduler()
+
+    @cached_property
+    def _installed(self) -> Distributions:
+        return Distributions()
+
+    def libraries(self, *files: str) -> object:
+        """Return the version of each distribution, and the distributions of some files."""
+        names = {self._installed.name_of(Path(file)) for file in files}
+        return {"versions": self._installed.versions, "of_files": sorted(names - {""})}
+
+    def attach(self, *changed: str) -> None:
+        """Begin to profile, given the distributions in which the sides differ."""
+        name_of = self._installed.name_of
+        self._profiler.watch(lambda file: name if (name := name_of(file)) in changed else "")
+        self._in_loop(self._profiler.attach)
+
+    def clear(self) -> None:
+        self._profiler.clear()
+        self.take()
+
+    def take(self) -> object:
+        return self._profiler.take_seconds()
+
+    def save(self, file: str) -> object:
+        """Write the profile, and return what the owners' names do not say."""
+        profiler = self._profiler
+        if not profiler.is_displaced:
+            Path(file).write_bytes(marshal.dumps(profiler.stats()))
+        return {"places": dict(profiler.places), "entries": dict(profiler.entries)}
+
+
+def _obey(commands: _Commands, reply: Reply) -> None:
     sys.setprofile(None)
     # A forked worker closes `sys.stdin`, and would wait for the lock that this read holds.
     for line in os.fdopen(os.dup(0), "rb", buffering=0):
-        command, *arguments = json.loads(line)
-        if command == ATTACH:
-            in_loop(profiler.attach)
-        elif command == CLEAR:
-            profiler.clear()
-        elif command == SAVE and not profiler.is_displaced:
-            Path(*arguments).write_bytes(marshal.dumps(profiler.stats()))
-        reply({"seconds": profiler.take_seconds(), "places": profiler.places.copy()})
+        name, *arguments = json.loads(line)
+        reply({"result": getattr(commands, name)(*arguments)})

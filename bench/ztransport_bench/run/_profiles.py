@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from ztransport_bench.analysis import _growth, validity
+from ztransport_bench.analysis import _causes, _growth, validity
 from ztransport_bench.analysis._changes import Change
 from ztransport_bench.analysis.record import Record
+from ztransport_bench.host._profiler import Owner
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.processes import Role
-from ztransport_bench.run import _turns
-from ztransport_bench.run._profiled_server import ATTACH, CLEAR, SAVE, TAKE
+from ztransport_bench.plan.workloads import Workload
+from ztransport_bench.run import _turns, user_code
+from ztransport_bench.run._profiled_server import ATTACH, CLEAR, LIBRARIES, SAVE, TAKE
 from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked, Measured
 from ztransport_bench.run.session import Session
 
@@ -24,7 +26,7 @@ BUSY_SHARE = 0.5
 
 
 def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> Record:
-    """Save the new and the earlier code's profile, and return the functions that explain `cpu`.
+    """Save the new and the earlier code's profile, and return what explains `cpu`.
 
     Both sides get the same messages at one rate, in turns. Raises BenchError.
     """
@@ -32,7 +34,45 @@ def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> R
     session.restart(session.generation + 1)
     _warm_up(session, spec)
     servers = [_server(session, _turns.of_side(spec, is_before=side)) for side in (False, True)]
-    _command(servers, ATTACH)
+    edited = dict(_edited_files(spec.work))
+    changed = _changed_libraries(servers, [file for file in edited if not edited[file]])
+    _command(servers, ATTACH, *changed)
+    rounds, count = _rounds(session, spec, servers)
+    saved = [*map(_saved, servers, files)]
+    places = saved[0]["places"]
+    grown = [_place(places, name) for name in _causes.functions(rounds, count, cpu.a, cpu.b)]
+    if code_differs := any(edited.values()):
+        rounds = _causes.at_equal_use(rounds, [one["entries"] for one in saved])
+    owners = _causes.libraries(rounds, count, cpu.a, cpu.b)
+    libraries = [changed[one.distribution] | _functions(places, one) for one in owners]
+    return {"grown": grown, "libraries": libraries, "code_differs": code_differs}
+
+
+def _edited_files(work: Workload) -> Iterator[tuple[str, bool]]:
+    """Yield the source files that the sides import in two versions, and which are the user's."""
+    assert work.handler is not None  # `--before` is refused without one
+    assert work._before is not None  # checked by the caller
+    earlier = work._before.handler._modules
+    for name, (file, content) in work.handler._modules.items():
+        # Two builds of one extension differ even if its source does not.
+        if name in earlier and earlier[name][1] != content and file.endswith(".py"):
+            yield file, user_code._is_own(work.handler.module, name, Path(file))
+
+
+def _changed_libraries(servers: Sequence[Role], edited: Sequence[str]) -> dict[str, Record]:
+    """Find the distributions that are new, or have another version or an edited file."""
+    new, old = _command(servers, LIBRARIES, *edited)
+    return {
+        name: {"name": name, "version": version, "earlier_version": old["versions"].get(name)}
+        for name, version in new["versions"].items()
+        if version != old["versions"].get(name) or name in new["of_files"]
+    }
+
+
+def _rounds(
+    session: Session, spec: Asked, servers: Sequence[Role]
+) -> tuple[list[_growth.Round], float]:
+    """Return each round's profiles, and the number of messages that a side got in all."""
     spec = _lightened(session, spec)
     _loaded(session, spec)
     _command(servers, CLEAR)
@@ -42,15 +82,24 @@ def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> R
     while len(rounds) < ROUNDS and time.monotonic() < end:
         new, _ = _loaded(session, replace(spec, round=len(rounds)))
         count += new.said["sent"] * (1 + KEPT_WARM_UP_SHARE)
-        rounds.append([reply["seconds"] for reply in _command(servers, TAKE)])
-    places = _command(servers, TAKE)[0]["places"]
-    for server, file in zip(servers, files, strict=True):
-        _command([server], SAVE, str(file.resolve()))
-        if not file.exists():
-            raise BenchError("the server has a profiler of its own")
-    names = _growth.grown(rounds, count, cpu.a, cpu.b)
-    grown = [dict(zip(("file", "line", "name"), places[name], strict=True)) for name in names]
-    return {"grown": grown}
+        rounds.append(_command(servers, TAKE))
+    return rounds, count
+
+
+def _saved(server: Role, file: Path) -> Record:
+    (result,) = _command([server], SAVE, str(file.resolve()))
+    if not file.exists():
+        raise BenchError("the server has a profiler of its own")
+    return result
+
+
+def _place(places: Record, name: str) -> Record:
+    return dict(zip(("file", "line", "name"), places[name], strict=True))
+
+
+def _functions(places: Record, owner: Owner) -> Record:
+    caller = _place(places, owner.function) if owner.function else None
+    return {"function": _place(places, owner.inner), "caller": caller}
 
 
 def _warm_up(session: Session, spec: Asked) -> None:
@@ -89,6 +138,6 @@ def _server(session: Session, spec: Asked) -> Role:
 
 def _command(servers: Sequence[Role], *words: str) -> list[Record]:
     replies = [server.ask(words) for server in servers]
-    if not all("seconds" in reply for reply in replies):
+    if not all("result" in reply for reply in replies):
         raise BenchError("a server failed under the profiler")
-    return replies
+    return [reply["result"] for reply in replies]
