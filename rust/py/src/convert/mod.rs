@@ -34,7 +34,7 @@ const TIMEOUT_SECONDS_MAX: f64 = 86_400.0;
 const TIMEOUT_SECONDS_MIN: f64 = 0.001;
 
 /// Error texts are cut to this many characters before they are copied. Each protocol cuts further.
-const TEXT_CHARS_MAX: isize = 1 << 20;
+const TEXT_CHARS_MAX: usize = 1 << 20;
 
 /// Converts a bytes-like object to a message body, without copying it. Every payload takes this
 /// path: `bytes` are borrowed, and another buffer is copied only once the engine has checked its
@@ -236,11 +236,16 @@ pub(crate) fn timeout(seconds: f64) -> Option<Duration> {
         .then(|| Duration::from_secs_f64(seconds.max(TIMEOUT_SECONDS_MIN)))
 }
 
+/// Returns Python's `slice(start, stop)`. `PySlice::new` never releases its integers.
+pub(crate) fn slice(py: Python<'_>, start: usize, stop: usize) -> PyResult<Bound<'_, PyAny>> {
+    py.get_type::<PySlice>().call1((start, stop))
+}
+
 /// Copies as much of an error's text as a peer could receive. Any other object, such as a caught
 /// exception, is converted with `str`, and surrogates are replaced.
 pub(crate) fn error_text(text: &Bound<'_, PyAny>) -> PyResult<String> {
     let text = (text.cast::<PyString>().cloned()).or_else(|_| text.str())?;
-    let start = text.get_item(PySlice::new(text.py(), 0, TEXT_CHARS_MAX, 1))?;
+    let start = text.get_item(slice(text.py(), 0, TEXT_CHARS_MAX)?)?;
     Ok(start.str()?.to_string_lossy().into_owned())
 }
 
