@@ -11,9 +11,8 @@ mod target;
 use std::iter::once;
 use std::sync::OnceLock;
 
-use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple, PyWeakrefReference};
+use pyo3::types::{PyBytes, PyDict, PyList, PyMemoryView, PyString, PyTuple, PyWeakrefReference};
 use ztransport_engine::Refusal;
 use ztransport_proto::external::CallOption;
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -367,7 +366,7 @@ impl StreamCore {
 
     /// Lets large messages that arrive during the reader's next wait go straight into `target`.
     /// They count as read, and do not end the wait.
-    fn _lend(&self, target: PyBuffer<u8>) {
+    fn _lend(&self, target: Py<PyMemoryView>) {
         self.lend(target);
     }
 

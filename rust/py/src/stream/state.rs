@@ -3,10 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::OnceLock;
 
-use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString, PyWeakrefReference};
+use pyo3::types::{PyBytes, PyMemoryView, PyString, PyWeakrefReference};
 use ztransport_engine::Failure;
 use ztransport_grpc::{Replay, Retries};
 use ztransport_proto::event::Metadata;
@@ -62,7 +61,7 @@ pub(crate) struct State {
 ///
 /// Releasing a buffer can run Python code, so this must be dropped outside the stream's lock.
 pub(crate) struct Target {
-    pub(crate) buffer: PyBuffer<u8>,
+    pub(crate) buffer: Py<PyMemoryView>,
     pub(crate) filled: usize,
     /// The token of that wait, once it has begun.
     pub(crate) reader: Option<u64>,

@@ -1,16 +1,16 @@
 //! Copies a stream's messages straight into a buffer that its sleeping reader has lent. That saves
 //! a `bytes` object and a second copy for each message, and most task switches.
 
-use std::cell::Cell;
-
 use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
+use pyo3::types::PyMemoryView;
 
+use crate::convert::slice;
 use crate::stream::state::{StreamCore, Target};
 
 impl StreamCore {
     /// Lends `buffer` for the reader's next wait. If messages are buffered, there will be none.
-    pub(crate) fn lend(&self, buffer: PyBuffer<u8>) {
+    pub(crate) fn lend(&self, buffer: Py<PyMemoryView>) {
         let target = Box::new(Target {
             buffer,
             filled: 0,
@@ -28,11 +28,24 @@ impl StreamCore {
         if !self.is_lender_waiting(py)? {
             return Ok(false);
         }
+        let lent = self.state.with(|state| {
+            let target = state.target.as_ref()?;
+            Some((target.buffer.bind(py).clone(), target.filled))
+        });
+        let Some((buffer, start)) = lent else {
+            return Ok(false);
+        };
+        let end = start + message.len();
+        if end >= buffer.len()? {
+            return Ok(false);
+        }
+        // PyO3 copies safely only into a whole buffer. Slicing may run the garbage collector, so it
+        // happens outside the lock, and the target may be gone afterwards.
+        let window = PyBuffer::get(&buffer.get_item(slice(py, start, end)?)?)?;
         let copied = self.state.with(|state| {
-            let target = state.target.as_mut()?;
-            let rest = target.buffer.as_mut_slice(py)?.get(target.filled..)?;
-            (message.len() < rest.len()).then(|| copy(message, rest))?;
-            target.filled += message.len();
+            let target = (state.target.as_mut()).filter(|target| target.buffer.is(&buffer))?;
+            window.copy_from_slice(py, message).ok()?;
+            target.filled = end;
             state.ledger.take(message.len(), false);
             state.ledger.finish();
             Some(())
@@ -53,13 +66,5 @@ impl StreamCore {
             Some(token) => engine.is_waiting(py, token),
             None => Ok(false),
         }
-    }
-}
-
-/// As a separate function, the loop compiles to `memcpy`, because its arguments cannot overlap.
-#[inline(never)]
-fn copy(from: &[u8], to: &[Cell<u8>]) {
-    for (byte, cell) in from.iter().zip(to) {
-        cell.set(*byte);
     }
 }
