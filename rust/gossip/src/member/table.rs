@@ -260,8 +260,8 @@ impl Table {
         slots.filter_map(|(slot, record)| record.as_ref().map(|record| (slot as u32, record)))
     }
 
-    /// Picks an eligible member almost uniformly at random: tries 16 random slots, then scans from
-    /// a random slot.
+    /// Picks an eligible member uniformly at random. It tries random slots first, so many that it
+    /// rarely has to scan the table unless only a few dozen members are eligible.
     pub fn pick(
         &self,
         random: &mut Random,
@@ -275,14 +275,18 @@ impl Table {
             self.get(*slot)
                 .is_some_and(|record| eligible(*slot, record))
         };
-        for _ in 0..16 {
+        for _ in 0..(slots / 16).max(16) {
             let slot = random.below(slots.into()) as u32;
             if check(&slot) {
                 return Some(slot);
             }
         }
-        let start = random.below(slots.into()) as u32;
-        (start..slots).chain(0..start).find(check)
+        let candidates = self.iter().filter(|(slot, record)| eligible(*slot, record));
+        let mut found = Vec::new();
+        // `for_each` walks the pages in nested loops, which is faster than `collect`.
+        candidates.for_each(|(slot, _)| found.push(slot));
+        let index = random.below(found.len() as u64);
+        found.get(index as usize).copied()
     }
 }
 
@@ -392,5 +396,19 @@ mod tests {
         });
         assert!(seen[3] == 0 && seen.iter().filter(|&&count| count > 50).count() == 19);
         assert_eq!(table.pick(&mut random, |_, _| false), None);
+    }
+
+    #[test]
+    fn random_picks_are_even_when_few_neighbouring_slots_are_eligible() {
+        let mut table = Table::new(0, 0);
+        for sid in 1..=400 {
+            table.insert(record(sid, &sid.to_string()));
+        }
+        let mut random = Random::new(1);
+        let mut seen = [0; 10];
+        for _ in 0..2_000 {
+            seen[table.pick(&mut random, |slot, _| slot < 10).unwrap() as usize] += 1;
+        }
+        assert!(seen.iter().all(|n| (150..250).contains(n)), "{seen:?}");
     }
 }
