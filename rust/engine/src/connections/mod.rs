@@ -333,6 +333,9 @@ impl<O: Os> Connections<O> {
             conn.wake_at = Some(at);
             let owner = Owner::Connection(conn.key);
             self.reactor.schedule(at, owner);
+            if self.reactor.needs_sweep() {
+                self.sweep_timers();
+            }
         }
     }
 

@@ -21,7 +21,8 @@ impl<O: Os> Connections<O> {
         let Some(conn) = conn.filter(|conn| conn.key == key) else {
             return Verdict::Continue;
         };
-        conn.wake_at = None;
+        // A stale timer must leave the pending one alone, or it would be scheduled a second time.
+        conn.wake_at.take_if(|at| *at <= now);
         if conn.phase == Phase::Lingering {
             return self.check_linger_deadline(key.slot as usize);
         }
@@ -68,6 +69,16 @@ impl<O: Os> Connections<O> {
             }
             Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),
         }
+    }
+
+    /// Drops the timers of closed connections, and those that an earlier one has superseded. They
+    /// would otherwise stay until they are due, which may be in days.
+    #[cold]
+    pub(super) fn sweep_timers(&mut self) {
+        self.reactor.sweep(|at, key| {
+            let conn = self.connections.get(key.slot as usize);
+            conn.is_some_and(|conn| conn.key == key && conn.wake_at == Some(at))
+        });
     }
 
     /// Closes a connection that has exceeded the timeout for connecting, the TLS handshake or

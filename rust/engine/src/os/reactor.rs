@@ -10,6 +10,9 @@ use super::{Clock, Os, Source};
 use crate::error::Failure;
 use crate::keys::{ConnectionKey, PeerKey};
 
+/// The deadlines are swept when they exceed twice those that the last sweep kept by this many.
+const SWEEP_SLACK: usize = 32;
+
 /// The object whose timeouts are checked when a deadline passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Owner {
@@ -120,6 +123,24 @@ impl<O: Os> Reactor<O> {
         }
     }
 
+    /// Whether enough deadlines were added since the last sweep to pay for another.
+    pub(crate) fn needs_sweep(&self) -> bool {
+        self.deadlines.due.len() >= 2 * self.deadlines.kept + SWEEP_SLACK
+    }
+
+    /// Removes duplicate deadlines, and those of connections for which `applies` is false.
+    pub(crate) fn sweep(&mut self, applies: impl Fn(Time, ConnectionKey) -> bool) {
+        let mut due = std::mem::take(&mut self.deadlines.due).into_vec();
+        due.retain(|Reverse((at, owner))| match owner {
+            Owner::Connection(key) => applies(*at, *key),
+            _ => true,
+        });
+        due.sort_unstable();
+        due.dedup();
+        self.deadlines.kept = due.len();
+        self.deadlines.due = due.into();
+    }
+
     /// Makes the engine's descriptor readable soon, so that the event loop polls for work that no
     /// socket will signal.
     pub(crate) fn wake(&mut self) {
@@ -173,6 +194,8 @@ impl<O: Os> Reactor<O> {
 struct Deadlines<C> {
     clock: C,
     due: BinaryHeap<Reverse<(Time, Owner)>>,
+    /// The length of `due` after the last sweep.
+    kept: usize,
     armed: Option<Time>,
     /// The time at which the timer really fires. It is later than `armed` if that deadline had
     /// already passed.
@@ -184,6 +207,7 @@ impl<C: Clock> Deadlines<C> {
         Deadlines {
             clock,
             due: BinaryHeap::new(),
+            kept: 0,
             armed: None,
             fires_at: Time::ZERO,
         }
@@ -237,6 +261,21 @@ mod tests {
         }
         let due: Vec<_> = std::iter::from_fn(|| deadlines.pop_due(Time::from_nanos(25))).collect();
         assert_eq!(due, [Owner::Listener(1), Owner::Listener(2)]);
+    }
+
+    #[test]
+    fn a_sweep_keeps_each_deadline_that_applies_once() {
+        let mut reactor = Reactor::new(crate::os::System::new().unwrap()).unwrap();
+        let owner = |slot| Owner::Connection(ConnectionKey { slot, serial: 1 });
+        reactor.schedule(Time::ZERO, Owner::Wake);
+        for slot in (0..100).chain(0..100) {
+            reactor.schedule(Time::ZERO, owner(slot));
+        }
+        assert!(reactor.needs_sweep());
+        reactor.sweep(|_, key| key.slot == 7);
+        assert!(!reactor.needs_sweep());
+        let due: Vec<_> = std::iter::from_fn(|| reactor.pop_due()).collect();
+        assert_eq!(due, [owner(7), Owner::Wake]);
     }
 
     #[test]
