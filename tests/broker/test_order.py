@@ -13,6 +13,7 @@ from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
 from ztransport.broker import open_broker
+from ztransport.gateway import RELAYS_MAX, Gateway, open_brokers
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
 
@@ -128,15 +129,20 @@ async def test_a_gateways_queue_overtakes_no_message_on_its_former_connection(is
     def has_forwarded(count):
         return gateway.node.peers[0].statistics().requests_running == count
 
+    open_node = partial(zt.open_node, cluster=roles.CLUSTER, node_id="gateway", tls=None)
     offsets, aging = {}, zt.Limits(connection_age_max_ms=0 if is_lost else 300, redial_cap_ms=100)
     async with (
         roles.broker(limits=LIMITS) as broker,
         linked(broker.node.address) as slow,
         linked(slow.address, tmp_path / "s") as switch,
-        roles.gateway(switch.address, limits=aging) as gateway,
-        roles.client(gateway.node.address) as peer,
+        # Only the connection to the broker ages. If the client's were replaced too, its lane would
+        # wait for the calls that this test stalls.
+        open_brokers([switch.address], 1, partial(open_node, limits=aging)) as brokers,
+        open_node(roles.LOOPBACK) as node,
+        roles.client(node.address) as peer,
         trio.open_nursery() as nursery,
     ):
+        gateway = Gateway(node, brokers, RELAYS_MAX)
         switch.server = None  # The connection gets no successor yet.
         await send(0)
         slow.stall()
