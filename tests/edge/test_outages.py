@@ -80,6 +80,14 @@ REPEATED = {
     for after, state in [(0, DOWN), (2.5, State(loses_checks=True)), (3, HEALTHY)]
 }
 WARMING = State(is_serving=False, shed=0.5, status=Status.UNAVAILABLE)
+NEW_BATCH = Situation(
+    {0: State(status=Status.NOT_FOUND)},
+    workers=100,
+    call_seconds=8,
+    timeout=30,
+    seconds=BEGIN + 6,
+    quiet_seconds=BEGIN,
+)
 
 SITUATIONS = {name: situation for name, (situation, _) in TABLE.items()} | {
     "raising": outage(status=Status.UNKNOWN),
@@ -103,6 +111,8 @@ SITUATIONS = {name: situation for name, (situation, _) in TABLE.items()} | {
     "without its data for long calls": Situation(
         {BEGIN: State(status=Status.NOT_FOUND)}, call_seconds=8, timeout=60, seconds=300
     ),
+    "without its data for a new batch": NEW_BATCH,
+    "without its data for a new batch on two servers": NEW_BATCH._replace(servers=2),
 }
 
 ROWS = [Row(*each) for each in itertools.product([False, True], [1, 2, 3], [0.5, 0.9, 1.2])]

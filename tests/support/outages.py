@@ -1,4 +1,4 @@
-"""Simulates an outage among three gRPC servers, in virtual time.
+"""Simulates an outage among two or three gRPC servers, in virtual time.
 
 Only the event loop, the connections and the servers are models. The pool, its health checks, the
 balancer, `Group` and the edge's forwarding are the real ones.
@@ -72,6 +72,9 @@ class Situation(NamedTuple):
     """The share of lookups that end with ``NOT_FOUND``, which is then no failure. They begin with
     the first of the states.
     """
+    servers: int = len(NAMES)
+    quiet_seconds: float = 0.1
+    """The time before the first call."""
 
 
 class Row(NamedTuple):
@@ -80,7 +83,7 @@ class Row(NamedTuple):
     has_sidecar: bool
     affected: int
     load: float
-    """The ordinary calls, as a share of what three healthy servers can do."""
+    """The ordinary calls, as a share of what the servers can do when healthy."""
 
 
 @dataclass
@@ -249,12 +252,12 @@ class Connection:
 
 def round_robin(pool):
     """The baseline, which ignores load, failures and health."""
-    connections = itertools.cycle([pool.node._new_peer(name) for name in NAMES])
+    connections = itertools.cycle([pool.node._new_peer(name) for name in pool.node.servers])
     return lambda _, payload, timeout: next(connections)._request(METHOD, payload, timeout, ())
 
 
 def _group(pool):
-    pool.update({name: Target(name) for name in NAMES})
+    pool.update({name: Target(name) for name in pool.node.servers})
     return zt.Group(pool)
 
 
@@ -279,9 +282,9 @@ def group_streams(pool):
 
 
 def _route(pool):
-    names = SimpleNamespace(targets={name: {name: Target(name)} for name in NAMES})
+    names = SimpleNamespace(targets={name: {name: Target(name)} for name in pool.node.servers})
     pool.is_shared = True
-    pool.update({name: Target(name) for name in NAMES})
+    pool.update({name: Target(name) for name in pool.node.servers})
     return UpstreamRoute(Upstreams(pool, names), None, forward_credentials=False)
 
 
@@ -324,6 +327,7 @@ def _pool(loop, servers, patch):
     node = SimpleNamespace(
         **dict.fromkeys(["engine", "_log", "_node_token"]),
         **dict.fromkeys(["_is_draining", "_is_closed", "_dials_tls"], False),
+        servers=servers,
         _driver=loop,
         _limits=zt.Limits(),
         _begin=loop.start,
@@ -338,8 +342,8 @@ def _pool(loop, servers, patch):
 
 def _arrivals(situation, row, callers):
     """Yield the time, caller and payload of each call. The payload is its seconds of work."""
-    chance, now = random.Random(0), 0.1
-    rate = row.load * len(NAMES) * situation.workers / situation.call_seconds
+    chance, now = random.Random(0), situation.quiet_seconds
+    rate = row.load * situation.servers * situation.workers / situation.call_seconds
     while (now := now + chance.expovariate(rate / situation.batch)) < situation.seconds:
         for _ in range(situation.batch):
             caller, work = chance.choice("xyz"), chance.uniform(0.5, 1.5) * situation.call_seconds
@@ -359,7 +363,8 @@ def simulate(front, situation, row, callers, arrivals=None):
     ``callers`` is ``few``, ``many`` with one call each, or one of `REJECTED`: a few, and that one.
     """
     loop, outcome, ignored = Loop(), Outcome(), Outcome()
-    servers = {name: Server(loop, situation.workers, row.has_sidecar, name) for name in NAMES}
+    names = NAMES[: situation.servers]
+    servers = {name: Server(loop, situation.workers, row.has_sidecar, name) for name in names}
     for name, (at, state) in itertools.product(NAMES[: row.affected], situation.states.items()):
         loop.call_later(at, servers[name].change, state)
 

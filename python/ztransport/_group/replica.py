@@ -45,6 +45,7 @@ class Replica(Endpoint):
         self.check: health.Check | None = None
         """The health check that is outstanding, on any of the replica's connections."""
         self.activity = health.Activity()
+        self.succeeded_at = -math.inf
         self.rejecting_since = math.inf
         """When the latest run of rejections began; infinite once a success has interrupted it."""
         self.is_pending = True
