@@ -111,6 +111,18 @@ def test_tls_check_warns_of_a_critical_extension_that_peers_would_refuse(tmp_pat
     assert "policyConstraints" in " ".join(problems(result)["warning"])
 
 
+@pytest.mark.parametrize(
+    ("life", "left", "warns"), [(6, 2.1, False), (6, 1.9, True), (365, 31, False), (365, 29, True)]
+)
+def test_tls_check_warns_in_the_last_month_or_the_last_third_of_a_short_life(
+    authority, tmp_path, life, left, warns
+):
+    end = datetime.datetime.now(datetime.UTC) + datetime.timedelta(left)
+    leaf = authority.issue(["a"], not_before=end - datetime.timedelta(life), not_after=end)
+    result = run("tls", "check", *leaf.write(tmp_path, "node"), "--json")
+    assert ("expires soon" in result.output) == warns
+
+
 def test_tls_check_reports_all_problems_of_its_files_in_one_run(
     authority: Authority, tmp_path: Path
 ) -> None:

@@ -7,7 +7,7 @@ import pytest
 import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.waiting import until
-from ztransport._core.expiry import Expiry
+from ztransport._core.expiry import Expiry, Notices
 from ztransport._core.watcher import Stamp, Watcher
 from ztransport.metrics import Collector
 
@@ -30,10 +30,21 @@ def test_expiry_is_announced_daily_for_a_week_and_late_for_a_short_lived_success
 
 async def test_a_certificate_that_expires_soon_shows_in_the_log_and_the_metrics(authority, caplog):
     end = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=2)
-    leaf = authority.issue(["127.0.0.1"], not_after=end)
+    leaf = authority.issue(["127.0.0.1"], not_before=end - datetime.timedelta(90), not_after=end)
     tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     async with open_node(TrioBackend(), tls=tls) as node:
         await until(lambda: "its server certificate expires at" in caplog.text)
         found = {one.name: one.samples for one in Collector(node).collect()}
     (sample,) = found["ztransport_certificate_expiry_timestamp_seconds"]
     assert sample.value == int(end.timestamp())
+
+
+async def test_a_short_lived_certificate_is_overdue_only_in_its_last_quarter(authority, caplog):
+    start = datetime.datetime.now(datetime.UTC)
+    leaf = authority.issue(["127.0.0.1"], not_before=start, not_after=start + datetime.timedelta(4))
+    tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
+    async with open_node(TrioBackend(), tls=tls) as node:
+        material = node._rotation.material
+    for days, is_overdue in [(0, False), (2.9, False), (3.1, True)]:
+        Notices("n", material).log_due(material, start.timestamp() + days * DAY)
+        assert ("renew it" in caplog.text) == is_overdue

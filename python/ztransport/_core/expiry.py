@@ -19,6 +19,8 @@ CHECK_SECONDS: Final = 60.0
 CRL_CHECK_SECONDS: Final = 1.0
 """The interval between checks if there are revocation lists, which may last only minutes."""
 REPEAT_SECONDS: Final = 86_400
+LEAF_SHARE: Final = 1 / 4
+"""The last part of its life in which a certificate is overdue. Most are renewed at two thirds."""
 NOTICE_SHARE: Final = 1 / 8
 """The last part of its life in which a list or a CA is overdue. Vault renews a list in its last
 sixth.
@@ -53,7 +55,7 @@ class Expiry:
             return False
         if end != self._end:
             # Renewal works, so a short-lived successor needs no warning until late in its life.
-            self._end, self._due = end, end - min(NOTICE_SECONDS, (end - now) / 4)
+            self._end, self._due = end, end - min(NOTICE_SECONDS, (end - now) * LEAF_SHARE)
         if now < self._due:
             return False
         self._due = min(now + REPEAT_SECONDS, end) if now < end else now + REPEAT_SECONDS
@@ -65,7 +67,11 @@ class Notices:
 
     def __init__(self, node: str, material: Material) -> None:
         self._node = node
-        self._certificates = [Expiry(end) for end in material.expiries]
+        lives = {end: end - start for (_, start, end), *_ in material._own_paths()}
+        self._certificates = [
+            Expiry(end, lives[end] * LEAF_SHARE if end in lives else NOTICE_SECONDS)
+            for end in material.expiries
+        ]
         self._others: dict[tuple[str, tuple[str, ...], int], Expiry] = {}
 
     def log_due(self, material: Material, now: float) -> None:
@@ -91,7 +97,7 @@ def _other_expiries(material: Material) -> Iterator[tuple[str, tuple[str, ...], 
     """Yield the warning, its names, the expiry and the notice of all but the main certificates."""
     for (subject, leaf_start, leaf_end), *cas in material._own_paths():
         if leaf_end not in material.expiries:  # A further certificate, which SNI selects.
-            yield EXPIRES, (subject,), leaf_end, (leaf_end - leaf_start) / 4
+            yield EXPIRES, (subject,), leaf_end, (leaf_end - leaf_start) * LEAF_SHARE
         for ca, start, end in cas:
             # A short-lived CA that outlasts the certificate is probably replaced together with it.
             notice = NOTICE_SECONDS if end < leaf_end else (end - start) * NOTICE_SHARE

@@ -247,7 +247,7 @@ def _check_dates(subject: str, found: x509.Certificate, severity: Severity) -> I
         yield Finding(severity, subject, f"is not valid before {begins}", "set the clock, or wait")
     if ends < now:
         yield Finding(severity, subject, f"has expired at {ends}", "renew it")
-    elif ends < now + datetime.timedelta(days=EXPIRY_WARNING_DAYS):
+    elif ends < now + min(datetime.timedelta(days=EXPIRY_WARNING_DAYS), (ends - begins) / 3):
         yield Finding("warning", subject, f"expires soon, at {ends}", "renew it")
 
 
