@@ -11,6 +11,7 @@ import time
 import traceback
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ztransport import _errors as errors
@@ -46,6 +47,12 @@ BLOCKED: Final = (
     " grpc.keepalive_timeout_ms and grpc.http2.ping_timeout_ms)"
 )
 
+PAUSED: Final = (
+    "%s: the event loop was blocked for at least %.1f s and sent no keepalives, so peers may have"
+    " disconnected: check whether the process was paused, or lacks CPU time or memory"
+)
+"""Replaces `BLOCKED` in a process that runs no code of its operator's."""
+
 SLOW: Final = (
     "the synchronous handler of %r took %d ms and held up the event loop: make it async,"
     " and move long work to a thread (to_thread)"
@@ -74,6 +81,12 @@ DRAIN_TIMED_OUT: Final = (
     " running threads: give it more time, or pass cancel=False to end only the wait"
 )
 
+_BUILT_IN: Final = tuple(
+    f"ztransport.{name}"
+    for name in ("broker", "gateway", "cli", "cluster", "tracing", "_broker", "_core.health")
+)
+"""The modules whose synchronous handlers run none of the program's code, other than an argument."""
+
 _logger = logging.getLogger("ztransport")
 _connections = logging.getLogger("ztransport.connections")
 _members = logging.getLogger("ztransport.members")
@@ -91,6 +104,7 @@ class Log:
         self._members = _RateLimited(_members, call_later)
         self._outages: dict[tuple[str, str | None], set[str]] = {}
         self._gossip_refusals: dict[tuple[str, str], float] = {}
+        self.blocked_text: str = BLOCKED
         self.outages_ended: Counter[str] = Counter()
         """By node, how often a peer that was lost or unreachable has connected again."""
 
@@ -104,15 +118,18 @@ class Log:
         place = subject, kind, _lines(error)
         self._handlers.write(logging.ERROR, parts, place, exc_info=error)
 
-    def slow(self, subject: str, milliseconds: int) -> None:
-        """Log a synchronous handler that has blocked the event loop for longer than its budget."""
-        self._handlers.write(logging.WARNING, (SLOW, subject, milliseconds), subject)
+    def slow(self, subject: str, milliseconds: int, handler: object) -> None:
+        """Log a program's synchronous handler that has blocked the loop beyond its budget.
+
+        A built-in one is slow only when the whole process is, which no change to it would fix.
+        """
+        if not _is_built_in(handler):
+            self._handlers.write(logging.WARNING, (SLOW, subject, milliseconds), subject)
 
     def loop_blocked(self, node: str, milliseconds: int) -> None:
         """Log that the event loop was blocked for so long that peers may have disconnected."""
-        self._handlers.write(
-            logging.WARNING, (BLOCKED, node, milliseconds / 1_000), (node, BLOCKED)
-        )
+        parts = self.blocked_text, node, milliseconds / 1_000
+        self._handlers.write(logging.WARNING, parts, (node, BLOCKED))
 
     def threads_busy(self, node: str, setting: str, count: int) -> None:
         """Log that a call has waited long for a thread of `ztransport.sync`."""
@@ -333,6 +350,13 @@ class _Suppressed:
             with suppress(Exception):
                 logger.log(self._level, f"{text} (%d more like this)", *arguments, count)
         return count > 0
+
+
+def _is_built_in(handler: object) -> bool:
+    """Whether a handler is this package's own, and wraps none of the program's, as tracing does."""
+    if isinstance(handler, partial):
+        return all(map(_is_built_in, filter(callable, (handler.func, *handler.args))))
+    return str(getattr(handler, "__module__", "")).startswith(_BUILT_IN)
 
 
 def _lines(error: BaseException) -> tuple[tuple[str, int], ...]:

@@ -557,3 +557,18 @@ async def test_a_crash_of_the_gateways_node_ends_its_connections_to_the_brokers(
         with pytest.raises(zt.ConnectionLost):
             await anext(stream)
         await until(lambda: not broker.node.peer_count)
+
+
+@pytest.mark.stall_warnings
+async def test_only_a_programs_own_handlers_are_logged_as_slow(caplog):
+    async with (
+        roles.broker(handler_budget_ms=0) as broker,
+        roles.gateway(broker.node.address, handler_budget_ms=0) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        broker.node.handle("own", lambda _: b"")
+        for subject in ("publish", "own"):
+            nodes = broker.node, gateway.node
+            while not all(subject in node.statistics().slow_handlers for node in nodes):
+                await peer.request_many(subject, [b""] * 200, metadata={"topic": b"t"})
+    assert {one.args[0] for one in caplog.records if "make it async" in one.msg} == {"own"}

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from ztransport import serving
+from ztransport._log import PAUSED
 from ztransport.cli._node import node_arguments
 from ztransport.cli._service import Service
 from ztransport.cli._settings import Setting, under
@@ -68,6 +69,7 @@ def server_arguments(settings: Settings) -> dict[str, Any]:
 async def serve(settings: Settings, service: zt.Node | Service, **more: object) -> None:
     """Print the addresses as a line of JSON, and wait for the signal to shut down."""
     service = service if isinstance(service, Service) else Service(service)
+    service.nodes[0]._log.blocked_text = PAUSED
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD)
     line = {"address": service.nodes[0].address, **more}

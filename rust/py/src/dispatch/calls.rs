@@ -225,7 +225,8 @@ impl<'py> Turn<'_, 'py> {
         if counted.is_none() {
             return Ok(());
         }
-        let took = (&route.subject, took_ns / 1_000_000);
+        let function = route.handler.as_ref().map(|handler| &handler.function);
+        let took = (&route.subject, took_ns / 1_000_000, function);
         self.engine.get().backend().log(self.py, "slow", took)
     }
 }
