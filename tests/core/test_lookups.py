@@ -10,7 +10,13 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node
+from tests.support.backends import (
+    AsyncioBackend,
+    TrioBackend,
+    UvloopBackend,
+    every_backend,
+    open_node,
+)
 from tests.support.waiting import HANG_SECONDS, until
 from ztransport._backends.base import running
 
@@ -113,3 +119,26 @@ async def test_a_programs_replacement_of_the_loops_resolver_applies(backend, mon
     async with open_node(backend, None) as node:
         with pytest.raises(zt.ConnectFailed, match="the program's resolver"):
             await node.connect("localhost:1")
+
+
+@pytest.mark.parametrize("backend", [UvloopBackend()], ids=["uvloop"])
+async def test_uvloop_runs_many_lookups_at_once(backend, monkeypatch):
+    all_running = threading.Barrier(8, timeout=HANG_SECONDS)
+
+    def getaddrinfo(*_):
+        all_running.wait()
+        return []
+
+    # uvloop would keep the lookups if the function in `socket` were replaced.
+    monkeypatch.setattr("_socket.getaddrinfo", getaddrinfo)
+    lookups = [running().look_up("localhost", 1) for _ in range(all_running.parties)]
+    assert not any(await asyncio.gather(*lookups))
+
+
+@pytest.mark.parametrize("backend", [UvloopBackend()], ids=["uvloop"])
+async def test_uvloop_resolves_names_when_python_starts_no_more_threads(backend, monkeypatch):
+    def refuse(*_):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    monkeypatch.setattr("_thread.start_new_thread", refuse)
+    assert await running().look_up("localhost", 1)

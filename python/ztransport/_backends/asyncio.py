@@ -116,6 +116,13 @@ async def look_up(host: str, port: int) -> list[Any]:
 
 async def _getaddrinfo(host: str, port: int, **hints: int) -> list[Any]:
     loop = asyncio.get_running_loop()
+    # uvloop runs only two lookups at a time, and waits for all when it closes. It keeps them if
+    # `socket` is patched, because it would never run the greenlet that gevent makes of our thread.
+    is_uvloop = _names.is_defined_in(loop.getaddrinfo, "uvloop")
+    if is_uvloop and _names.is_defined_in(socket.getaddrinfo, "socket"):
+        # Python 3.12 starts no thread in `atexit`, but uvloop's native threads still work.
+        with contextlib.suppress(RuntimeError):
+            return await getaddrinfo_in_thread(host, port, **hints)
     # A loop with a mock clock may watch its executor, to hold the time while a thread works.
     if not (_names.is_defined_in(loop.getaddrinfo, "asyncio") and is_real_time()):
         # Executors refuse work once the main thread has ended, although other threads keep running.
