@@ -277,3 +277,25 @@ async def test_a_drain_waits_for_a_handler_that_has_started_it_and_goes_on():
         server.handle("stop", stop)
         assert await peer.request("stop", b"") == b"1"
         assert await drains[0]
+
+
+@pytest.mark.asyncio
+async def test_a_cancelled_anyio_scope_does_not_keep_waking_a_drain():
+    draining = asyncio.current_task()
+    has_begun = asyncio.Event()
+
+    async def count_cancellations(_):
+        has_begun.set()
+        for _ in range(200):
+            await asyncio.sleep(0)
+        return b"%d" % draining.cancelling()
+
+    async with open_node(AsyncioBackend(), None) as client:
+        with anyio.CancelScope() as scope:
+            async with open_node(AsyncioBackend()) as server:
+                server.handle("count", count_cancellations)
+                peer = await client.connect(server.address)
+                call = asyncio.create_task(peer.request("count", b""))
+                await has_begun.wait()
+                scope.cancel()
+        assert 0 < int(await call) < 10

@@ -7,6 +7,7 @@ import contextlib
 import functools
 import math
 import socket
+import sys
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
@@ -151,10 +152,18 @@ async def outlast(
     end = loop.time() + seconds
     while not all(future.done() for future in futures) and (left := end - loop.time()) > 0:
         try:
-            await asyncio.wait(futures, timeout=None if left == math.inf else left)
+            with _anyio_shield() if cancelled else contextlib.nullcontext():
+                await asyncio.wait(futures, timeout=None if left == math.inf else left)
         except asyncio.CancelledError as error:
             cancelled = error
     return cancelled
+
+
+def _anyio_shield() -> contextlib.AbstractContextManager[object]:
+    """Keep a cancelled AnyIO scope from cancelling this task again in every loop iteration."""
+    # Without this module no such scope exists, and importing it would block the loop.
+    scope = getattr(sys.modules.get("anyio._backends._asyncio"), "CancelScope", None)
+    return scope(shield=True) if scope else contextlib.nullcontext()
 
 
 class Loader:
