@@ -526,3 +526,15 @@ def test_a_task_that_cannot_be_created_fails_only_its_own_message(backend):
 
     backend.run(main)
     assert [str(error) for error in errors] == ["no task"]
+
+
+@asyncio_backends
+async def test_a_task_is_reused_after_a_log_record_has_read_its_name(backend, spawned):
+    async def named(_):
+        return asyncio.current_task().get_name().encode()
+
+    async with pair(backend) as (server, peer):
+        server.handle("named", named)
+        for _ in range(20):
+            await peer.request("named", b"")
+    assert (len(spawned) < 10) == is_reused(backend)
