@@ -1,4 +1,9 @@
-"""A busy node leaks nothing. It calls itself for minutes, while some calls time out or fail."""
+"""Nothing leaks or is lost in a long run. Each part lasts for --minutes, 5 by default.
+
+In `node`, a busy node calls itself, while some calls time out or fail. `deployment` is a soak of
+brokers, gateways and gossiping services under a light load, with errors, restarts, pauses, new
+certificates, and clients that come and go.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +21,8 @@ import psutil
 import pytest
 
 import ztransport as zt
+from tests.stress.endurance.deployment import CLIENTS, LASTING, SERVICES, Deployment
+from tests.support import heap
 from ztransport_bench.host import environment
 
 pytestmark = pytest.mark.stress
@@ -25,6 +32,17 @@ PAYLOAD = bytes(200)
 WARM_UP_MINUTES = 5
 GROWTH_MB_MAX = 5
 LATE_S = 1
+
+GROWTH_MAX = {
+    "blocks": 1_000,
+    "native_bytes": 250_000,
+    "resident_bytes": GROWTH_MB_MAX * 1_000_000,
+    "descriptors": 3,
+    "threads": 2,
+}
+"""The noise in a process of the soak. A server or service sends over ten errors a second."""
+MEMBER_BYTES = 1_000
+"""What a service may keep of a departed member, which gossip remembers for a day."""
 
 
 @dataclass(frozen=True)
@@ -97,6 +115,7 @@ def measure(minutes: float, rate: int) -> list[Usage]:
     return asyncio.run(sample_under_load(minutes, rate))
 
 
+@pytest.mark.part("node")
 def test_memory_descriptors_and_objects_do_not_grow_after_the_warm_up(checks, option):
     """The warm-up is five minutes, or the first half of a shorter run."""
     # Measure in a new process, because in this one, memory that earlier tests have freed would hide
@@ -108,3 +127,46 @@ def test_memory_descriptors_and_objects_do_not_grow_after_the_warm_up(checks, op
     checks.at_most("growth of resident memory", grown_mb, GROWTH_MB_MAX, "MB")
     checks.exactly("file descriptors", last.descriptors, warm.descriptors)
     checks.exactly("ztransport objects", last.objects, warm.objects)
+
+
+def check_account(checks, deployment):
+    sent = deployment.records(*CLIENTS)
+    counts = {kind: len(sent[kind]) for kind in ("confirmed", "refused", "unknown", "visit")}
+    checks.note(f"{deployment.faults} restarts and pauses, each with a new certificate; {counts}")
+    checks.counted(Counter(sent["error"]), Rejected=1, DeadlineExceeded=1)
+    checks.counted(Counter(sent["member"]), joined=1, left=1)
+    for name in SERVICES:
+        received = deployment.records(name)["received"]
+        missed = set(sent["confirmed"]).difference(received)
+        unsent = set(received).difference(sent["confirmed"], sent["unknown"])
+        checks.exactly(f"{name}: confirmed messages missed", len(missed), 0)
+        checks.exactly(f"{name}: messages received twice", len(received) - len(set(received)), 0)
+        checks.exactly(f"{name}: refused or altered messages received", len(unsent), 0)
+
+
+def check_growth(checks, name, records, began, seconds):
+    """Compare the minima of the second and the last third. Work in flight only adds to them."""
+    middle, last = (
+        [one for one in records["usage"] if (one["at"] - began) * 3 // seconds == third]
+        for third in (1, 2)
+    )
+    remembered = MEMBER_BYTES * records["member"].count("joined") / 3
+    for what, noise in GROWTH_MAX.items():
+        before = min(one[what] for one in middle)
+        growth = min(one[what] for one in last) - before
+        limit = noise + (remembered if what.endswith("bytes") else 0)
+        checks.at_most(f"{name}: growth from {before:,}", growth, limit, what.replace("_", " "))
+
+
+@pytest.mark.part("deployment")
+@pytest.mark.skipif(not heap.IS_MEASURABLE, reason="needs glibc's mallinfo2")
+def test_a_deployment_delivers_each_confirmed_message_and_does_not_grow(checks, option, tmp_path):
+    with Deployment(tmp_path, 60 * option("minutes", 5)) as deployment:
+        began = deployment.run()
+        lines = deployment.log_lines()
+    check_account(checks, deployment)
+    for name in LASTING:
+        check_growth(checks, name, deployment.records(name), began, deployment.seconds)
+    checks.note(f"{lines.total()} log lines, of which the most frequent are:")
+    for line, count in lines.most_common(10):
+        checks.note(f"{count:6} {line}")
