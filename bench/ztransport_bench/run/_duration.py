@@ -38,7 +38,8 @@ CALIBRATION_S, CALIBRATION_LATENCIES = 0.75, 40
 """For each variant."""
 ISOLATED_WARM_UP_S = 2.0
 """The load that a server gets before sustained load, if it was started for that alone."""
-PROFILES_S = 6.0
+PROFILES_S, PROFILES_SHARE = 7.0, 0.15
+"""The usual time for the profiles of `--before`, and the most that their rounds may take."""
 FAST_RATE = 1e5
 """The throughput that is assumed of a server until its code has been timed."""
 SCALE_MAX, BISECTIONS = 1e6, 16

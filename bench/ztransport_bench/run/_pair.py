@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -22,7 +23,7 @@ from ztransport_bench.plan._before import Before
 from ztransport_bench.plan._checkout import OWN_PACKAGES, is_installed
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.run import _profiles, _turns, calibration, manifest
+from ztransport_bench.run import _duration, _profiles, _turns, calibration, manifest
 from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.driver import KEPT_WARM_UP_SHARE, Asked
 from ztransport_bench.run.session import Session
@@ -40,6 +41,7 @@ class Pair:
         self._new, self._work, self._software = new, work._earlier(), work._before.software
         self._sides = _sides(work._before, work.handler, new.manifest["environment"])
         self.idle_s = profile.idle_s
+        self._profiles_s = _duration.PROFILES_SHARE * profile.duration_s or math.inf
         self._latest: dict[str, Asked] = {}
         """The latest window of each variant."""
         path = new.path / BEFORE
@@ -95,7 +97,10 @@ class Pair:
         files = [side.path / _pairs.PROFILE for side in (self._new, self.earlier)]
         found: Record = {"is_saved": False, "grown": []}
         with suppress(BenchError, OSError):
-            found = {"is_saved": True, **_profiles.take(session, spec, cpu, files)}
+            found = {
+                "is_saved": True,
+                **_profiles.take(session, spec, cpu, files, self._profiles_s),
+            }
         with suppress(BenchError):
             self._new.update(pair=self._sides[AFTER] | {"profile": found})
 

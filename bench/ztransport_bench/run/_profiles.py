@@ -25,10 +25,12 @@ BUSY_SHARE = 0.5
 """The profiler slows a server severalfold, so the rate is lowered to this share of its core."""
 
 
-def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> Record:
+def take(
+    session: Session, spec: Asked, cpu: Change, files: Sequence[Path], seconds: float = SECONDS_MAX
+) -> Record:
     """Save the new and the earlier code's profile, and return what explains `cpu`.
 
-    Both sides get the same messages at one rate, in turns. Raises BenchError.
+    Both sides get the same messages at one rate, in turns, for up to `seconds`. Raises BenchError.
     """
     session.hosts.broker._profile_next_servers()
     session.restart(session.generation + 1)
@@ -37,7 +39,7 @@ def take(session: Session, spec: Asked, cpu: Change, files: Sequence[Path]) -> R
     edited = dict(_edited_files(spec.work))
     changed = _changed_libraries(servers, [file for file in edited if not edited[file]])
     _command(servers, ATTACH, *changed)
-    rounds, count = _rounds(session, spec, servers)
+    rounds, count = _rounds(session, spec, servers, min(seconds, SECONDS_MAX))
     saved = [*map(_saved, servers, files)]
     places = saved[0]["places"]
     grown = [_place(places, name) for name in _causes.functions(rounds, count, cpu.a, cpu.b)]
@@ -70,7 +72,7 @@ def _changed_libraries(servers: Sequence[Role], edited: Sequence[str]) -> dict[s
 
 
 def _rounds(
-    session: Session, spec: Asked, servers: Sequence[Role]
+    session: Session, spec: Asked, servers: Sequence[Role], seconds: float
 ) -> tuple[list[_growth.Round], float]:
     """Return each round's profiles, and the number of messages that a side got in all."""
     spec = _lightened(session, spec)
@@ -78,7 +80,7 @@ def _rounds(
     _command(servers, CLEAR)
     rounds: list[_growth.Round] = []
     count = 0.0
-    end = time.monotonic() + SECONDS_MAX
+    end = time.monotonic() + seconds
     while len(rounds) < ROUNDS and time.monotonic() < end:
         new, _ = _loaded(session, replace(spec, round=len(rounds)))
         count += new.said["sent"] * (1 + KEPT_WARM_UP_SHARE)
