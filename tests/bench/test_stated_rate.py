@@ -392,3 +392,12 @@ def test_only_the_lead_needs_the_p99_that_a_longer_baseline_has(workload, faults
     for one in (one for one in short.windows if one["workload"] == workload):
         one["histograms"] = window(latencies_ns=[1_000] * 100)["histograms"]
     assert len(compare.of(run_of(), short, metrics=["p99"]).faults) == faults
+
+
+def test_no_range_saves_more_than_plaintext_needs():
+    scene = answer.main_sweep(noisy(1, 1)).stated
+    wide = Estimate(100, -900, 2_000, blocks=6, generations=3)
+    scene = replace(scene, costs=[replace(one, added_server_cpu_us=wide) for one in scene.costs])
+    assert (
+        _added_costs.span(_added_costs.of(scene, "tls", statistics.SERVER_CPU)) == "-150 to +2,000"
+    )

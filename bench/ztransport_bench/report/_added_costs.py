@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from typing import NamedTuple
 
 from ztransport_bench.analysis import statistics as st
@@ -19,7 +20,10 @@ def of(scene: Scene | None, variant: str, metric: str) -> Estimate | None:
     """Return the µs that a variant adds to plaintext; None if they cannot be compared."""
     if scene is None or scene._obstacle(variant, st.PLAIN):
         return None
-    return getattr(scene.of(variant), f"added_{metric}_us", None)
+    more: Estimate | None = getattr(scene.of(variant), f"added_{metric}_us", None)
+    base = getattr(scene.of(st.PLAIN), f"{metric}_us", None)
+    # The errors add up as if they were small, but no variant saves more than plaintext needs.
+    return replace(more, low=max(more.low, -base.median)) if more and base else more
 
 
 def text(more: Estimate | None, sign: str = "+") -> str:

@@ -12,12 +12,14 @@ from ztransport_bench.report import _cores, _workload_tables, answer, conditions
 __all__ = ["text"]
 
 TITLE = "Provisional result"
+_SPAN_MAX = 10
+"""An interval whose ends differ by more than this factor says nothing yet."""
 
 
 def text(run: Run) -> str:
     """Format the cost at the stated rate and the throughput, with their intervals.
 
-    The text is empty until a load has had two rounds.
+    The text is empty until a load has had enough rounds.
     """
     scenario = run.manifest["scenario"]
     lead = scenario.get("lead") or scenario["workloads"]
@@ -48,11 +50,14 @@ def text(run: Run) -> str:
 
 
 def _has_intervals(scene: st.Scene) -> bool:
-    """Whether each figure of a load has several windows. A single stall can decide one window."""
+    """Whether each figure of a load has a useful interval. One stall can decide one window."""
     figures = [
         *(costs.throughput for costs in scene.costs),
         *(one.ratio for one in scene.comparisons),
     ]
+    ratios = (one.ratio for one in scene.find(st.TOTAL, st.SERVER_CPU))
+    if any(ratio.high > _SPAN_MAX * ratio.low for ratio in ratios):
+        return False
     return any(figures) and all(one.generations > 1 for one in figures if one)
 
 
