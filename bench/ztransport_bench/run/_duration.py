@@ -21,7 +21,7 @@ AMPLE_SCALE = 0.6
 """A plan is chosen if it has time for all its restarts, and for this share of its usual windows."""
 GENERATIONS_MIN = 3
 """With two starts of the processes, Student's t makes every interval three times as wide."""
-RESTARTS_SHARE = 0.5
+RESTARTS_SHARE = 0.6
 """Beyond this share of the time, a restart narrows the intervals less than its windows would."""
 SIZED_SHARE = 0.75
 """The windows are sized for this share of their time, and spare rounds fill the rest. A slow server
@@ -30,7 +30,7 @@ has one round in a block, which `Pacing` could not drop.
 LATE_SHARE, LATE_S = 0.15, 5.0
 REFUSED_FACTOR = 1.5
 """A calibrated run that is less late than this only warns: a busy machine must not fail a build."""
-REPORT_S, REPORT_WINDOW_S = 3.0, 0.001
+REPORT_S, REPORT_WINDOW_S = 4.0, 0.001
 """The command's imports and its report, and what each window adds to that."""
 SERVER_S = 0.7
 """The start of one server, without the user's code."""

@@ -387,8 +387,11 @@ def open_windows(profile: Profile, name: str, rate: float, found: Calibration) -
     # Over n arrivals, an M/M/1 queue that starts empty is too short by load / (1 - load)² / n.
     load = rate / found.least_rate
     sends = max(OPEN_SENDS_MIN, load / (1 - load) ** 2 / QUEUE_ERROR_MAX)
+    usual_s = HANDLER_WINDOW_S if profile.work(name).handler else OPEN_WINDOW_S
     seconds = max(
-        HANDLER_WINDOW_S if profile.work(name).handler else OPEN_WINDOW_S,
+        # A short run needs its rounds more than their length: sustained load shows the stalls.
+        min(1.0, profile.scale) * usual_s,
+        OPEN_WINDOW_S,
         sends / rate,
         _grown_s(max(found.latency_s, found.tail_s)),
         2 * found.overhead_s,
