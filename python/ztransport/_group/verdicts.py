@@ -150,12 +150,12 @@ def _is_accepted_elsewhere(pool: ReplicaSet, replica: Replica, subject: str) -> 
     A hung server rejects nothing either, so it takes an answer. One with long calls answers
     rarely, so an older answer counts too if it came well into the run of rejections.
 
-    A batch of long calls after a quiet spell has no answers at first. Half of the servers rarely
+    A batch of long calls after a quiet spell has no answers at first. Most of the servers rarely
     hang just then, so their silence counts, until their calls fail or ``replica`` accepts one.
     """
     others = [each for each in pool.balancer.healthy if subject not in each.suspicion]
     is_new_batch = replica.rejecting_since - replica.succeeded_at > health.ANSWER_SECONDS
-    if is_new_batch and 2 * len(others) >= len(pool.balancer.healthy):
+    if is_new_batch and 2 * len(others) > len(pool.balancer.healthy):
         return True
     since = min(pool.now() - health.ANSWER_SECONDS, replica.rejecting_since + health.ANSWER_SECONDS)
     return any(each.activity.answered_at > since for each in others)
