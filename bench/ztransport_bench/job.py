@@ -59,7 +59,9 @@ class Job:
         It may hold secrets, so it is in no record.
         """
         if self.profile.duration_s:
-            self.profile = _duration.chosen([*_cuts.longer(self.profile), *self._shorter_plans()])
+            plans = [*_cuts.longer(self.profile), *self._shorter_plans()]
+            # The shortest time that works for the user's code is known only after its trial.
+            self.profile = _duration.chosen(plans, math.inf if self.profile.handlers else 0.0)
 
     def run(self, tell: runner.Told, provisional: runner.Shown = lambda _: None) -> RunDirectory:
         """Measure, or resume an unfinished run of the same settings. Raises BenchError."""
@@ -105,7 +107,8 @@ class Job:
             directory = self.directory or manifest.directory_for(new, self._results)
             if directory.exists() and manifest.can_resume(directory, new):
                 return plan
-        return _duration.chosen(plans, _duration.tolerance_s(self.profile))
+        # Trials differ, but the time that one has named must pass the next.
+        return _duration.chosen(plans, _duration.tolerance_s(self.profile) / 2)
 
     def _if_too_slow(self, tell: runner.Told) -> AbstractContextManager[None]:
         """Warn during a trial that already leaves no time for the starts that follow it."""
@@ -115,7 +118,7 @@ class Job:
             f"warning: your code starts too slowly for --duration {_duration.shown(seconds)}; "
             "waiting for it, to name a time that works"
         )
-        return _start_up.if_slow(lambda: tell(line), seconds / 2)
+        return _start_up.if_slow(lambda: tell(line), max(seconds / 2, 2 * _start_up.ANNOUNCE_S))
 
     def _fetch_log(self, hosts: Hosts) -> None:
         work = self.profile.custom

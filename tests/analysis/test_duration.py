@@ -18,7 +18,9 @@ TARGETS = [f"{name}=zt://127.0.0.1:1?cluster=shop" for name in "ab"]
 
 
 def plan(duration, **settings):
-    return Job(Settings(duration=duration, **settings), "run").profile.resolved({})
+    """Return the plan if the trial finds that the user's code takes no time."""
+    profile = Job(Settings(duration=duration, **settings), "run").profile
+    return (_duration.chosen([profile]) if duration else profile).resolved({})
 
 
 def shortest_in(error):
@@ -44,7 +46,7 @@ def test_what_the_user_named_is_never_dropped():
     short = plan("45s", variant="mtls,proxy-mesh:nginx", rate=[100, 500], workload=names)
     assert short.variants == ("mtls", "proxy-mesh:nginx")
     assert (short.rates, short.workloads) == ((100, 500), names)
-    assert plan("30s", variant="tls,edge").variants == ("tls", "edge")
+    assert plan("1min", variant="tls,edge").variants == ("tls", "edge")
 
 
 @pytest.mark.parametrize("other", [{"seconds": 1}, {"blocks": 6}, {"rate": "auto"}])

@@ -28,6 +28,8 @@ REPEATS_SHARE_MAX = 0.5
 """The fraction of a run's spare time that may go to repeating disturbed measurements. The rest is
 for calibration and for measurements that overrun.
 """
+REPEATS_LATE_S = 1.0
+"""How far repeats may exceed `--duration`, whose last block leaves no time over."""
 CALIBRATION_S, SEARCH_BLOCK_S, SEARCH_FACTOR = 25.0, 22.5, 1.5
 """A run with a staircase aims at `CALIBRATION_S`, plus `SEARCH_BLOCK_S` per block and workload,
 so a cluster ends within four minutes even after three sustained loads. A slow server gets this
@@ -120,7 +122,7 @@ class Pacing:
     def can_repeat(self, place: Place) -> bool:
         """Whether there is time to measure a disturbed window again."""
         if self._profile.duration_s:
-            return self.allowed_s() - self._later_s > self._warm_s[place.cell]
+            return self.allowed_s() + REPEATS_LATE_S - self._later_s > self._warm_s[place.cell]
         kept_s = (1 - REPEATS_SHARE_MAX) * self._profile.spare_s
         return self._end - self._clock() - self._left_s - self._cell_s[place.cell] > kept_s
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, replace
 from itertools import chain, groupby, pairwise
@@ -255,6 +256,7 @@ class _Run:
     def _measure_block(self, places: list[Place], later: list[list[Place]]) -> None:
         """Take one repetition's measurements, then redo disturbed ones while time allows."""
         disturbed = []
+        counts = Counter[Cell]()
         if may_queue := self._may_queue():
             places = _lightest_first(places)
         for before, place in pairwise(chain(places[:1], self._pacing.kept(places, later))):
@@ -263,11 +265,20 @@ class _Run:
             if time.monotonic() > self._show_at and not place.is_in_round_of(before):
                 self._show()
             begun = time.monotonic()
-            if not self._measure_place(place) and self._schedule.is_only_window(place.cell):
+            if not self._measure_place(place):
                 disturbed.append(place)
+            counts[place.cell] += 1
             self._pacing.measured(place, time.monotonic() - begun)
-        if may_queue:  # A repeat would come after the closed loops.
-            return
+        if not may_queue:  # Otherwise a repeat would come after the closed loops.
+            self._repeat([place for place in disturbed if self._is_alone(place.cell, counts)])
+
+    def _is_alone(self, cell: Cell, counts: Counter[Cell]) -> bool:
+        """Whether a block has no other window of this kind, so that it would not count."""
+        return (
+            counts[cell] == 1 if self._profile.duration_s else self._schedule.is_only_window(cell)
+        )
+
+    def _repeat(self, disturbed: list[Place]) -> None:
         # A ladder judges a rate by all its requests, so a repeat would replace nothing.
         for _ in range(0 if self._profile.is_ladder else REPEATS_MAX):
             disturbed = [
