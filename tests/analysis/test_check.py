@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.support.bench_budgets import LADDER, NGINX, ONE_RATE, summary_of, unbroken
+from tests.support.bench_budgets import DISTURBED, LADDER, NGINX, ONE_RATE, summary_of, unbroken
 from tests.support.tree import ROOT
 from ztransport_bench import cli
 from ztransport_bench.report import _check
@@ -37,6 +37,12 @@ def test_plaintext_within_the_budget_does_not_stand_in_for_encryption():
 
 def test_a_pause_under_sustained_load_fails_although_the_other_variants_had_no_such_load():
     assert line_of(ONE_RATE, unbroken(1_000, 19)).startswith("Check failed: TLS in the process")
+
+
+def test_a_failure_on_a_busy_machine_names_that_doubt():
+    line = line_of(ONE_RATE, unbroken(1_000, 19), change=lambda one: one | DISTURBED)
+    assert line.startswith("Check failed")
+    assert "not quiet" in line
 
 
 def test_too_few_blocks_cannot_tell():

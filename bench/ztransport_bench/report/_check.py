@@ -28,6 +28,8 @@ def of(summary: Summary, pair: _pair.Result | None) -> tuple[str, str]:
             reason = pair.sentence() if pair else "the record of the other side is missing."
         case _:
             reason = _of_load(outcome, decision._evidence)
+            if outcome.result != _gate.PASSED and coverage._machine(summary) != coverage._QUIET:
+                reason += " The machine was not quiet, which may be the cause."
     return outcome.result, printable(f"Check {OPENINGS[outcome.result]}: {reason}")
 
 
