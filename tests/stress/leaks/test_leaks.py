@@ -1,0 +1,21 @@
+"""No operation leaves Python objects or native memory behind, however it ends."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support import heap
+from tests.support.leaks import TABLE
+from tests.support.tree import ROOT
+
+pytestmark = pytest.mark.stress
+
+
+@pytest.mark.skipif(not heap.IS_MEASURABLE, reason="needs glibc's mallinfo2")
+@pytest.mark.parametrize(("loop", "route"), TABLE)
+def test_memory_does_not_grow_with_the_count_of_any_operation(loop, route):
+    command = [sys.executable, "-m", "tests.support.leaks", loop, route]
+    leaks = subprocess.check_output(command, cwd=ROOT, env=os.environ | heap.ENVIRONMENT, text=True)
+    assert not leaks, leaks
