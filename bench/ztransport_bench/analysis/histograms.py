@@ -248,12 +248,25 @@ def resampled(
     present = {number: _dense_sum(one) for number, one in enumerate(parts) if one is not None}
     slots = np.flatnonzero(sum(present.values()))
     below = np.array([np.cumsum(counts[slots]) for counts in present.values()], np.float64)
-    # einsum instead of a matrix product: that would start BLAS threads, which keep spinning
-    # afterwards and would disturb the next measurement.
-    sums = np.einsum("rp,ps->rs", weights[:, list(present)].astype(np.float64), below)
-    values, totals = np.maximum(_upper_bounds(slots), 1), sums[:, -1]
-    ranks = [(sums >= np.ceil(share * totals)[:, None]).argmax(axis=1) for share in shares]
-    return [np.where(totals > 0, values[one], np.nan) for one in ranks]
+    used = weights[:, list(present)].T
+    totals = (used * below[:, -1:]).sum(axis=0)
+    values = np.maximum(_upper_bounds(slots), 1)
+    places = (_bisected(below, used, np.ceil(share * totals)) for share in shares)
+    return [np.where(totals > 0, values[place], np.nan) for place in places]
+
+
+def _bisected(
+    below: npt.NDArray[np.float64], weights: Numbers, ranks: npt.NDArray[np.float64]
+) -> Numbers:
+    """Find the first slot at which each resample's weighted cumulative count reaches its rank."""
+    low = np.zeros(ranks.size, np.int64)
+    high = np.full(ranks.size, below.shape[1] - 1)
+    for _ in range(below.shape[1].bit_length()):
+        middle = (low + high) // 2
+        is_reached = (weights * below[:, middle]).sum(axis=0) >= ranks
+        low = np.where(is_reached, low, middle + 1)
+        high = np.where(is_reached, middle, high)
+    return high
 
 
 def samples_min(share: float) -> float:
