@@ -4,6 +4,7 @@ import dataclasses
 import io
 import itertools
 import json
+import socket
 from collections import Counter
 from pathlib import Path
 
@@ -326,3 +327,13 @@ def test_the_page_marks_the_encrypted_hops():
     text = page.render(run, statistics.summarise(run))
     assert '<b>gateway</b><span class="tls">TLS</span><b>broker</b>' in text
     assert '<b>proxy</b><span class="plain">plaintext</span><b>gateway</b>' in text
+
+
+def test_the_port_for_capturing_a_proxy_pair_stays_reserved_until_it_is_used():
+    pair = variants.VARIANTS["proxy-mtls:relay"]
+    with Session([pair], {"broker"}) as session, socket.socket() as other:
+        session.restart(0)
+        with pytest.raises(OSError, match="in use"):
+            other.bind(("127.0.0.1", session.stack(pair).spare.upstream_port))
+        session.verify(pair)
+    assert pair.key in session.hops

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import sys
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
@@ -220,13 +221,20 @@ class Stack:
         every = list(legs.values())
         if role == "client_proxy":
             self.peer = next(iter(upstreams.values()))
-            self.spare = self._leg(site, role, host, Endpoint(LOOPBACK, site.ports.take()))
+            self.spare = self._leg(site, role, host, self._reserved(site.ports.take()))
             every.append(self.spare)
         cores = site.cores(self.variant)
         core = cores.get(role, cores["generator"])
         running = self._cleanup.enter_context(Proxy(*program, every, site.files, core)).program
         self.programs[role], self.pids[role] = running, running.pids
         return {entry: Endpoint(host, leg.port) for entry, leg in legs.items()}
+
+    def _reserved(self, port: int) -> Endpoint:
+        """Keep the kernel from giving a port away, while a capture can still listen on it."""
+        holder = self._cleanup.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind((LOOPBACK, port))
+        return Endpoint(LOOPBACK, port)
 
     def _leg(self, site: Site, role: str, host: str, upstream: Endpoint) -> Leg:
         return Leg(
