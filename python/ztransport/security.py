@@ -225,6 +225,7 @@ class TLSConfig:
             groups=list(self.groups),
             close_at_expiry=self.close_at_expiry,
             in_force=vars(self).get("_in_force"),
+            dials=vars(self).get("_dials", self.dial != "plaintext"),
         )
         for warning in material.warnings:
             _logger.warning("%s", warning)
@@ -241,6 +242,12 @@ class TLSConfig:
         """Return a copy whose `load` accepts the lists of ``in_force``, even if they are stale."""
         other = copy.copy(self)
         vars(other)["_in_force"] = in_force
+        return other
+
+    def _for_listener(self) -> Self:
+        """Return a copy that does not warn of a certificate that is only for servers."""
+        other = copy.copy(self)
+        vars(other)["_dials"] = False
         return other
 
     def _fetch_trust(self) -> tuple[list[object], bytes | None]:

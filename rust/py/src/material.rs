@@ -21,7 +21,7 @@ pub(crate) struct Material {
 impl Material {
     /// Loads and validates all TLS settings. Each source is a path, or the content as `bytes`.
     #[new]
-    #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, inherited_revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry, in_force=None))]
+    #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, inherited_revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry, in_force=None, dials=true))]
     #[expect(
         clippy::too_many_arguments,
         reason = "they are keyword arguments in Python"
@@ -50,6 +50,7 @@ impl Material {
         groups: Vec<String>,
         close_at_expiry: bool,
         in_force: Option<&Bound<'_, Material>>,
+        dials: bool,
     ) -> PyResult<Material> {
         let options = Options {
             certificate_chain: certificate_chain.map(source).transpose()?,
@@ -79,6 +80,7 @@ impl Material {
             cipher_suites,
             groups,
             close_at_expiry,
+            dials,
             ..Options::default()
         };
         let in_force = in_force.map(|material| &*material.get().inner);

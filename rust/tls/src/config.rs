@@ -232,6 +232,9 @@ pub struct Options {
     /// Whether a connection should close when the peer's certificate expires. Default: no. The
     /// caller enforces this with [`Filter::expires_in`](crate::Filter::expires_in).
     pub close_at_expiry: bool,
+    /// Whether the node is expected to dial with TLS. If not, a certificate that is only for
+    /// servers gets no warning. Default: yes.
+    pub dials: bool,
 }
 
 impl Default for Options {
@@ -259,6 +262,7 @@ impl Default for Options {
             groups: Vec::new(),
             rekey_records: REKEY_RECORDS_DEFAULT,
             close_at_expiry: false,
+            dials: true,
         }
     }
 }

@@ -129,13 +129,7 @@ fn load_one(sources: &ChainSources<'_>, options: &Options) -> Result<Option<Cred
         let fault = profile::check_own(options.profile, &leaf, &sources.purposes[..1]).err();
         warnings.extend(fault.map(|error| format!("{name}: {error}")));
     } else {
-        check_leaf(
-            &leaf,
-            &name,
-            options.profile,
-            sources.purposes,
-            &mut warnings,
-        )?;
+        check_leaf(&leaf, &name, options, sources.purposes, &mut warnings)?;
     }
     let unsupported = find_unsupported(&leaf, &chain);
     warnings.extend(unsupported.iter().map(|error| format!("{name}: {error}")));
@@ -297,18 +291,19 @@ pub(crate) fn now(options: &Options) -> Result<UnixTime, Error> {
 fn check_leaf(
     leaf: &Certificate,
     name: &str,
-    profile: Profile,
+    options: &Options,
     purposes: &[Purpose],
     warnings: &mut Vec<String>,
 ) -> Result<(), Error> {
-    profile::check_own(profile, leaf, purposes)
+    profile::check_own(options.profile, leaf, purposes)
         .map_err(|error| own_certificate_error(name, &error))?;
     if !leaf.is_version_3() {
         let old = Error::from(ErrorKind::CertificateVersion);
         warnings.push(format!("{name}: {old}"));
     }
     for purpose in purposes {
-        if leaf.allows(*purpose) == Some(false) {
+        let is_used = options.dials || *purpose == Purpose::Server;
+        if is_used && leaf.allows(*purpose) == Some(false) {
             warnings.push(format!("{name}: {}", usage_warning(*purpose)));
         }
     }

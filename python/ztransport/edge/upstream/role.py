@@ -12,7 +12,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._checks import as_names, check_flag
 from ztransport._core.health import HEALTH
-from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
+from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings, check_type
 from ztransport.edge import zeebe
 from ztransport.edge._own_token import OwnToken
 from ztransport.edge._rules import SEPARATE_TENANTS
@@ -162,6 +162,7 @@ async def open_upstream_edge(
     Leaving the block ends polls and job streams, whose clients reconnect, and lets other calls
     finish for at most ``drain_timeout`` seconds.
     """
+    check_type("tls", tls, TLSConfig)
     check_flag("forward_credentials", forward_credentials)
     unary = [_checked_unary(method) for method in as_names("unary", unary)]
     authorization = None
@@ -185,7 +186,7 @@ async def open_upstream_edge(
             None,
             cluster=cluster,
             node_id=node_id,
-            tls=tls,
+            tls=tls and tls._for_listener(),
             limits=limits,
             drain_timeout=drain_timeout,
             **settings,
