@@ -25,7 +25,7 @@ GATEWAY_STOPPING: Final = "the gateway is stopping: use another"
 """The `ShuttingDown` with which a gateway ends its streams, on both sides."""
 
 UNREACHABLE: Final = " is unreachable"
-"""Ends a gateway's error about a broker."""
+"""Ends a gateway's error about a broker. rust/engine/src/calls/waiting.rs writes one too."""
 
 LANE_CLOSED: Final = ", so the lane is closed"
 """Follows `UNREACHABLE` if that broker is the lane's own, and not behind a further gateway."""

@@ -776,6 +776,16 @@ impl<O: Os> Engine<O> {
         (turn.calls).forward(connections, nodes, peers, forward, id, deadline)
     }
 
+    /// Lets a request that was just forwarded fail as retry-safe shortly before its deadline, if
+    /// the next hop then has no connection for it.
+    #[inline]
+    pub fn give_up_early(&mut self, from: ConnectionKey, id: u64) {
+        let turn = &mut self.turn;
+        if turn.calls.is_anything_waiting() {
+            turn.calls.give_up_early(&mut turn.connections, from, id);
+        }
+    }
+
     /// Ties a request that was just forwarded to the next hop's current connection. If it is still
     /// queued when another takes over, it fails with a retry-safe `NoHandler` for `subject`.
     #[inline]

@@ -19,6 +19,9 @@ use crate::peers::{Nodes, Peers};
 
 const LATE: &str = "the deadline passed at the node that forwarded the request";
 
+/// The longest time that is reserved for a fault to reach the caller before its deadline.
+const RETURN_NANOS_MAX: u64 = 1_000_000_000;
+
 /// A message to forward.
 #[derive(Debug)]
 pub struct Forward<'a> {
@@ -132,6 +135,30 @@ impl Calls {
                 connection: peers.get(call.peer).ok().and_then(|peer| peer.current),
                 subject: subject.into(),
             });
+        }
+    }
+
+    /// Ends a forwarded request's wait for a connection while a quarter of its time is left, or
+    /// `RETURN_NANOS_MAX`. A fault at the deadline would arrive after the caller's own timeout,
+    /// which leaves the outcome unknown.
+    pub(crate) fn give_up_early<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        from: ConnectionKey,
+        id: u64,
+    ) {
+        if let Some(&key) = self.forwarded.get(&from).and_then(|own| own.get(&id))
+            && let Some(call) = self.calls.get_mut(key.slot as usize)
+            && let Location::Waiting(unsent) = &mut call.location
+            && let Some(deadline) = call.deadline
+            && let Some(queue) = self.waiting.get_mut(&call.peer)
+        {
+            let now = connections.reactor.now();
+            let left = deadline.saturating_since(now);
+            let at = now.after_nanos(left - RETURN_NANOS_MAX.min(left / 4));
+            unsent.give_up_at = Some(at);
+            queue.deadlines.insert((at, key));
+            queue.schedule(connections, call.peer);
         }
     }
 

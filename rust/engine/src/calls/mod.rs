@@ -86,6 +86,8 @@ struct Unsent {
     subject: Box<str>,
     /// The time at which the queued call is reported with `PeerEvent::LongWait`.
     long_wait_at: Time,
+    /// The time at which the queued call fails if its peer has no connection for it.
+    give_up_at: Option<Time>,
     body: Bytes,
     metadata: Box<[u8]>,
     is_batched: bool,
@@ -97,6 +99,7 @@ impl Unsent {
         Unsent {
             subject: request.subject.into(),
             long_wait_at: Time::ZERO,
+            give_up_at: None,
             body: request.body.into_bytes(),
             metadata: request.metadata.into(),
             is_batched: request.is_batched,

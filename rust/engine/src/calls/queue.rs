@@ -22,6 +22,7 @@ pub(super) struct Queue {
     pub(super) calls: CallerQueues<CallKey>,
     /// Forwarded one-way messages. Their senders' flow-control windows bound this queue.
     pub(super) messages: SubjectQueues<Forwarded>,
+    /// Each call's deadline, and its `Unsent::give_up_at`.
     pub(super) deadlines: BTreeSet<(Time, CallKey)>,
     /// The time at which each call is due to be reported with `PeerEvent::LongWait`.
     pub(super) long_waits: BTreeSet<(Time, CallKey)>,
@@ -121,8 +122,8 @@ impl Queue {
             }
         }
         self.long_waits.remove(&(unsent.long_wait_at, key));
-        if let Some(deadline) = call.deadline {
-            self.deadlines.remove(&(deadline, key));
+        for at in call.deadline.into_iter().chain(unsent.give_up_at) {
+            self.deadlines.remove(&(at, key));
         }
     }
 }

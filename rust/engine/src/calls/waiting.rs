@@ -20,6 +20,10 @@ use crate::keys::{CallKey, ConnectionKey, PeerKey};
 use crate::os::{Os, Owner};
 use crate::peers::{Nodes, Peers};
 
+// Publishers recognise the ends of these texts: see `_broker/refusals.py`.
+const UNREACHABLE: &str = "the gateway's broker is unreachable";
+const LANE_CLOSED: &str = "the gateway's broker is unreachable, so the lane is closed";
+
 impl Calls {
     /// Queues a call that cannot be sent now, within the limits of its peer's queue.
     pub(super) fn wait<O: Os>(
@@ -226,11 +230,9 @@ impl Calls {
         };
         while let Some(queue) = self.waiting.get_mut(&peer) {
             if let Some(key) = due(&mut queue.deadlines) {
-                let limit = self
-                    .limit_of(connections, peers, key)
-                    .map(|(_, limit)| limit);
-                let failure = overdue(limit.unwrap_or_default(), peers.last_failure(peer));
-                self.fail(connections, nodes, key, Retry::NotStarted, &failure);
+                if let Some(failure) = self.timed_out(connections, peers, key) {
+                    self.fail(connections, nodes, key, Retry::NotStarted, &failure);
+                }
             } else if let Some(key) = due(&mut queue.long_waits) {
                 if let Some(((subject, limit), call)) =
                     self.limit_of(connections, peers, key).zip(self.get(key))
@@ -242,6 +244,27 @@ impl Calls {
                 return queue.schedule(connections, peer);
             }
         }
+    }
+
+    /// Returns the failure of a queued call whose timer is due. Before its deadline, a call that
+    /// only lacks credit has none.
+    fn timed_out<O: Os>(
+        &self,
+        connections: &Connections<O>,
+        peers: &Peers,
+        key: CallKey,
+    ) -> Option<Failure> {
+        let call = self.get(key)?;
+        let limit = self.limit_of(connections, peers, key);
+        let limit = limit.map(|(_, limit)| limit).unwrap_or_default();
+        if call.deadline <= Some(connections.reactor.now()) {
+            return Some(overdue(limit, peers.last_failure(call.peer)));
+        }
+        let text = match &call.location {
+            Location::Waiting(unsent) if unsent.pinned.is_some() => LANE_CLOSED,
+            _ => UNREACHABLE,
+        };
+        (limit == Limit::Connection).then(|| Failure::new(FailureKind::ConnectionLost, text))
     }
 
     /// Returns the subject of a queued call and the limit that holds it back.

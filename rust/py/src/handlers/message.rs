@@ -234,8 +234,19 @@ impl Message {
         result
     }
 
-    /// Forwards a request on the peer's current connection only. If it is still queued when the
-    /// peer gets another, its caller gets `NoHandler`, as for any closed lane.
+    /// Forwards the message. If the peer stays unreachable, a request fails as retry-safe before
+    /// its caller times out.
+    fn _forward_or_give_up(&self, peer: &Bound<'_, PeerHandle>) -> PyResult<()> {
+        let py = peer.py();
+        self.forward(py, peer, None)?;
+        let Some(id) = self.envelope.request else {
+            return Ok(());
+        };
+        (self.engine()).with(py, |core| core.engine.give_up_early(self.envelope.from, id))
+    }
+
+    /// Like `_forward_or_give_up`, but on the peer's current connection only. If the request is
+    /// still queued when the peer gets another, its caller gets `NoHandler`, as for any closed lane.
     fn _forward_pinned(&self, peer: &Bound<'_, PeerHandle>, subject: &str) -> PyResult<()> {
         let py = peer.py();
         self.forward(py, peer, Some(subject))?;
@@ -243,7 +254,10 @@ impl Message {
             return Ok(());
         };
         let (from, own) = (self.envelope.from, self.subject.to_str(py)?);
-        (self.engine()).with(py, |core| core.engine.pin_forwarded(from, id, own))
+        (self.engine()).with(py, |core| {
+            core.engine.pin_forwarded(from, id, own);
+            core.engine.give_up_early(from, id);
+        })
     }
 
     /// Records that the message cannot be forwarded, as a refused `forward` does. If its handler
