@@ -79,6 +79,9 @@ class Error(Exception):
 
     _is_passed_on = False
 
+    _operator_remedy = ""
+    """Set if only an edge's operator can prevent this error. It is logged there, and not sent."""
+
     _is_deliberate = False
     """Whether application code created this error. The Rust extension clears it on the errors that
     it creates.

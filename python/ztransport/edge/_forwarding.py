@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 import trio
 
-from ztransport._errors import Error
+from ztransport._errors import Error, LimitExceeded
+from ztransport.edge._misconfiguration import RAISE_LIMIT, needing
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -37,7 +38,7 @@ class Route(ABC, Generic[Choice]):
 
     def status(self, call: Call, error: Error) -> Error:  # noqa: ARG002
         """Return the error that the client gets when the forwarded call fails with ``error``."""
-        return error
+        return needing(RAISE_LIMIT, error) if isinstance(error, LimitExceeded) else error
 
 
 class Forwarder(Generic[Choice]):

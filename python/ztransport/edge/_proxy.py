@@ -17,6 +17,7 @@ from ztransport._checks import as_names
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport.config import check_choice, check_several
 from ztransport.edge._credentials import ClientCertificate, Proven, thumbprint_of
+from ztransport.edge._misconfiguration import needing
 from ztransport.edge.calls import Caller, Proof
 from ztransport.grpc import Status
 from ztransport.security import Identity
@@ -26,6 +27,17 @@ FORWARDED_MAX: Final = 1_024
 """
 
 FORWARDED_FOR: Final = "x-forwarded-for"
+
+_TRAEFIK_HEADER: Final = "x-forwarded-tls-client-cert"
+"""Traefik separates a client's certificates by commas, leaf first. In any other header, a comma
+may mean that the proxy has appended its value to one that the client chose.
+"""
+
+_NAME_REMEDY: Final = "Let the proxy replace the header of --proxy-identity, and not append to it"
+_CERTIFICATE_REMEDY: Final = (
+    "Let the proxy replace the header of --proxy-certificate with the client's leaf certificate, "
+    "as URL-encoded PEM or as DER in base64"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,8 +57,9 @@ class Proxy:
     certificate_header: str = ""
     """The header with the client's certificate; empty: none is trusted.
 
-    It is PEM in URL encoding (nginx's ``$ssl_client_escaped_cert``), DER in base64 (RFC 9440), or
-    Envoy's ``x-forwarded-client-cert`` with ``cert: true``. The proxy must have verified it.
+    It is PEM in URL encoding (nginx's ``$ssl_client_escaped_cert``), DER in base64 (RFC 9440),
+    Envoy's ``x-forwarded-client-cert`` with ``cert: true``, or the chain in Traefik's
+    ``x-forwarded-tls-client-cert``. The proxy must have verified it.
     """
     proof: Proof = "token"
     """The kind of credentials with which the proxy authenticates the callers that it names."""
@@ -98,18 +111,18 @@ class Proxy:
         """Return the caller that the proxy names."""
         name = forwarded.get(self.identity_header, b"").decode(errors="replace").strip()
         if "," in name or not name.isprintable():
-            raise _invalid_proxy_header(self.identity_header, "more than one name")
+            raise needing(_NAME_REMEDY, _invalid_header(self.identity_header, "more than one name"))
         return Proven(Caller(name, "client", self.proof, "proxy")) if name else None
 
     def certificate(self, forwarded: dict[str, bytes]) -> ClientCertificate | None:
         """Return the client's certificate that the proxy forwards."""
         header = forwarded.get(self.certificate_header, b"")
+        leaf = header.partition(b",")[0] if self.certificate_header == _TRAEFIK_HEADER else header
         try:
-            return _parse_certificate(header) if header else None
+            return _parse_certificate(leaf) if header else None
         except ValueError:
-            raise _invalid_proxy_header(
-                self.certificate_header, "no certificate that can be read"
-            ) from None
+            error = _invalid_header(self.certificate_header, "no certificate that can be read")
+            raise needing(_CERTIFICATE_REMEDY, error) from None
 
 
 _HOPS_BYTES_MAX: Final = 512
@@ -136,7 +149,7 @@ def _last_hop(header: bytes, proxies: tuple[str, ...]) -> str:
     return found
 
 
-def _invalid_proxy_header(header: str, found: str) -> Rejected:
+def _invalid_header(header: str, found: str) -> Rejected:
     """Return the error for an invalid proxy header: UNAVAILABLE, as the client is not at fault."""
     return Rejected(
         Status.UNAVAILABLE, f"the proxy sent {found} in {header}: it must set this header itself"

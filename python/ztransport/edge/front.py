@@ -14,6 +14,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.edge import _replies, watched, zeebe
+from ztransport.edge._misconfiguration import MisconfigurationLog
 from ztransport.edge._outages import Monitored
 from ztransport.edge.access import Access
 from ztransport.edge.authentication import Authentication
@@ -51,6 +52,7 @@ class Front(ABC):
         # Anybody can connect and call, and must not add time series that way.
         node._has_peer_metrics = False
         node._allow_grpc_label("")  # no method so far
+        self._misconfigurations = MisconfigurationLog()
         self._tables: list[Access] = []
         self._steps: list[object] = []
         self._with_health: list[_HasHealth] = []
@@ -174,6 +176,7 @@ class Front(ABC):
         try:  # `_run` is inlined here, to save a coroutine per call
             return await self._proceed(_call(message, message.payload, None))
         except zt.Error as error:
+            self._misconfigurations.note(message.subject, error)
             error.passed_on()
             raise
 
@@ -187,6 +190,7 @@ class Front(ABC):
         try:
             return await self._proceed(call)
         except zt.Error as error:
+            self._misconfigurations.note(call.method, error)
             error.passed_on()
             raise
 

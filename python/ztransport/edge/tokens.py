@@ -20,6 +20,7 @@ from joserfc.jwt import JWTClaimsRegistry
 from ztransport._checks import as_names, as_text, check_flag, check_given
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport.config import check_seconds
+from ztransport.edge._misconfiguration import needing
 from ztransport.edge.authentication import Proven, Remembered, Shown, refused
 from ztransport.edge.calls import Caller
 from ztransport.edge.provider import ANSWER_SECONDS, KEYS_SECONDS, RETRY_SECONDS, Provider
@@ -211,16 +212,18 @@ class Tokens:
         kind = _type(str(header.get("typ", "")))
         is_keycloaks = kind == "jwt" and claims.get("typ") == "Bearer" and "at+jwt" in self._types
         if kind not in self._types and not is_keycloaks:
-            raise refused(
+            error = refused(
                 f"the token's typ is {kind[:40]!r}: use an access token (typ at+jwt). If this is "
                 "one, the edge needs --token-type with that value"
             )
+            raise needing("The token is unverified, so check the provider's type first", error)
         if header.get("alg") not in (self._registry.allowed or ()):
             allowed = ", ".join(self._registry.allowed or ())
-            raise refused(
+            error = refused(
                 f"the token is signed in a way not accepted here: use {allowed}, or give the edge "
                 "--token-algorithm"
             )
+            raise needing("The token is unverified, so check the provider's algorithm first", error)
         self._check_times(claims)
         if self._audiences and _values(claims, ("aud",)).isdisjoint(self._audiences):
             wanted = " or ".join(map(repr, self._audiences))
@@ -240,11 +243,12 @@ class Tokens:
                 raise refused(f"the token is not for this edge ({error.description})") from None
             # UNAVAILABLE, not UNAUTHENTICATED: the token will become valid, and some clients never
             # retry after UNAUTHENTICATED.
-            raise Rejected(
+            early = Rejected(
                 Status.UNAVAILABLE,
                 "the token is not valid yet: call again later, and compare the edge's clock "
                 f"with that of {self._issuer}",
-            ) from None
+            )
+            raise needing("Synchronize the two clocks", early) from None
 
     def _caller(self, claims: dict[str, Any]) -> Caller:
         for name in self._names:
@@ -263,10 +267,11 @@ class Tokens:
                     scopes=_values(claims, self._scopes, is_split=True),
                     issuer=self._issuer,
                 )
-        raise refused(
+        error = refused(
             f"the token names nobody: it has none of the claims {', '.join(self._names)}. "
             "The edge can read another with --name-claim"
         )
+        raise needing("Or let the provider add one of them", error)
 
 
 def _required(claims: Mapping[str, str | float] | None) -> dict[str, str]:

@@ -23,6 +23,7 @@ from ztransport._group.health import status_of
 from ztransport._ztransport import GRPC_RETRIES_MAX
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Route
+from ztransport.edge._misconfiguration import RAISE_LIMIT, needing
 from ztransport.edge._own_token import AUTHORIZATION
 from ztransport.edge.calls import CALLER
 from ztransport.grpc import Status
@@ -233,7 +234,15 @@ class UpstreamRoute(Route[Attempts]):
         reason = call.details["reason"] = (
             f"upstream {call.details['upstream']}: {_cause(call, error)}"
         )
-        return Rejected(_code(call, error), reason)
+        return needing(_remedy(error), Rejected(_code(call, error), reason))
+
+
+def _remedy(error: Error) -> str:
+    """Return the operator's remedy for a failure; empty for an outage, which is logged anyway."""
+    if isinstance(error, LimitExceeded):
+        return RAISE_LIMIT
+    # Here, a `Rejected` is no status of the upstream: it is a reset, or a response that is no gRPC.
+    return "Check the upstream and any proxy before it" if isinstance(error, Rejected) else ""
 
 
 def _cause(call: Call, error: Error) -> str:

@@ -1,0 +1,43 @@
+"""Logs the refusals that only the edge's operator can prevent.
+
+The client gets the cause too, but many retry it and then report only their own timeout.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from typing import Final
+
+import trio
+
+from ztransport._errors import Error
+
+LOG_SECONDS: Final = 60.0
+"""Minimum interval between two warnings with the same remedy."""
+
+RAISE_LIMIT: Final = "If a message is too long, raise --message-bytes-max"
+
+_logger = logging.getLogger("ztransport.edge")
+
+
+def needing(remedy: str, error: Error) -> Error:
+    """Mark a refusal for the log. `remedy` must be a constant, as each has its own rate limit."""
+    error._operator_remedy = remedy
+    return error
+
+
+class MisconfigurationLog:
+    """The rate-limited warnings of one edge."""
+
+    def __init__(self) -> None:
+        self._quiet_until: dict[str, float] = {}
+
+    def note(self, method: str, error: Error) -> None:
+        """Log a call's error if it is marked by `needing`."""
+        if not (remedy := error._operator_remedy):
+            return
+        now = trio.current_time()
+        if now >= self._quiet_until.get(remedy, -math.inf):
+            self._quiet_until[remedy] = now + LOG_SECONDS
+            _logger.warning("refused a call of %.200r: %s. %s", method, error.text, remedy)
