@@ -4,8 +4,8 @@ A record is a run's folder, or a comparison's JSON file. The text between two ma
 and docs is replaced, and the charts are redrawn. A test compares that text with the record that the
 first mark names. A record must be of a clean commit, and have enough blocks for a verdict. A table
 whose check failed says so.
-A run of several rates, or of gRPC alone, replaces only its own section of the results. So does a
-comparison of only the workloads with one request for each wake-up.
+A run of several rates, of gRPC alone, or of what the costs consist of, replaces only its own
+section. So does a comparison of only the workloads with one request for each wake-up.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ztransport_bench.analysis.decision import decide
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import grpc_scene, main_sweep, sweep_of
-from ztransport_bench.comparisons import _answers, _publishable, _results, readme
+from ztransport_bench.comparisons import _answers, _breakdown, _publishable, _results, readme
 from ztransport_bench.comparisons.contenders import _published, tables
 from ztransport_bench.comparisons.contenders.protocol import FANOUT, PUBLISHING, WAKING
 from ztransport_bench.comparisons.membership import table as membership_table
@@ -98,7 +98,9 @@ def grpc(record: Path, summary: Summary) -> str:
 
 def _own_origin(summary: Summary) -> str:
     """Describe a section's own run, whose machine may differ from that of the page."""
-    processor = f"That run used one {conditions.processor(summary.manifest['environment'])}."
+    environment = summary.manifest["environment"]
+    version = environment["packages"]["ztransport"]
+    processor = f"That run used ztransport {version} on one {conditions.processor(environment)}."
     return " ".join([_results.origin(summary), processor, *_results.proxies(summary)])
 
 
@@ -265,6 +267,12 @@ def _missed(finding: Mapping[str, str]) -> str:
 
 def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
     _publishable.check_run(record, summary, _shown(summary))
+    if _breakdown.is_of(summary):
+        text = _breakdown.sentences(summary)
+        return [
+            (README, _marked("breakdown", record, [text], "")),
+            (PAGE, _paragraphs("breakdown", record, [text, _own_origin(summary)])),
+        ]
     if _is_ladder(summary):
         from ztransport_bench.report.charts import MARKS, STEPS
 
@@ -290,6 +298,8 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
 
 def _shown(summary: Summary) -> list[Scene]:
     """List the results behind a run's tables. Of several rates, only the lowest must be valid."""
+    if _breakdown.is_of(summary):
+        return _breakdown.scenes(summary)
     main = main_sweep(summary)
     if _is_ladder(summary):
         return main.rates[:1]
@@ -317,7 +327,7 @@ def _charts_of_run(summary: Summary) -> Iterator[tuple[Path, str]]:
         return
     if chart := grpc_chart(summary):
         yield GRPC_CHART, chart
-    if not _is_only_grpc(summary):
+    if not (_is_only_grpc(summary) or _breakdown.is_of(summary)):
         figure = charts.added(sweep) or charts.overview(summary) or charts.throughput(sweep)
         yield COSTS_CHART, _svg(figure, "costs", COSTS_TITLE)
 
