@@ -13,7 +13,7 @@ former.sim = compare-sim
 former.storm = stress-storm
 former.zeebe = compare-zeebe
 args.abuse = $(filter-out --fuzz,$(ABUSE_ARGS))
-args.all = $(addprefix --ignore=tests/stress/,abuse edge_sessions edge_upstream endurance group_load known_answers rolling_updates trial)
+args.all = $(addprefix --ignore=tests/stress/,abuse edge_sessions edge_upstream endurance group_load known_answers rolling_updates steady_load trial)
 args.contenders = $(CONTENDERS_ARGS)
 args.edge_upstream = $(EDGE_ARGS)
 args.endurance = $(ENDURANCE_ARGS)

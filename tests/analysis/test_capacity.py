@@ -139,7 +139,9 @@ def test_an_open_loop_window_lasts_half_a_second_or_five_times_the_latency_if_lo
     assert calibration.open_window_s(QUICK, 1_000, 0.4) == 2
 
 
-@pytest.mark.parametrize(("rate", "rounds"), [(100, 2), (2_000, 30), (9_000, 5), (10_000, 1)])
+@pytest.mark.parametrize(
+    ("rate", "rounds"), [(100, 2), (2_000, 10), (5_000, 25), (9_000, 5), (10_000, 1)]
+)
 def test_a_stated_rate_gets_short_windows_unless_they_would_be_too_empty_or_hide_a_queue(
     rate, rounds
 ):
@@ -256,7 +258,7 @@ def test_a_probe_whose_only_call_fails_is_repeated_for_longer():
 
 
 def test_late_replies_of_the_built_in_echo_lengthen_no_window():
-    assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.025))
+    assert window_lengths(WORK, [0.1]) == pytest.approx((0.03, 0.1))
 
 
 @pytest.mark.parametrize("name", ["request-128", "connect-128"])

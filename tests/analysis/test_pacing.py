@@ -59,7 +59,7 @@ def test_every_row_keeps_its_blocks_within_the_time_limit(
         rows[one["workload"], one["load"]].append(one)
     assert len(rows) == 9
     published = sum(one["variant"] == "tls" for one in rows["cluster-publish", "open"])
-    assert published == 30  # windows of 50 messages, for a p99
+    assert published == 12  # windows of 125 messages, for a p99
     for (workload, _), own in rows.items():
         assert {one["block"] for one in own} == set(BRIEF.blocks_of(workload))
         assert len(set(Counter((one["block"], one["round"]) for one in own).values())) == 1
@@ -79,6 +79,6 @@ def test_the_rounds_that_fit_are_spread_over_the_blocks_and_favour_the_lead(monk
         )
         return [found[block] for block in BRIEF.blocks_of("cluster-publish")]
 
-    lead, other = rounds("cluster-echo"), rounds("cluster-publish")
+    lead, other = rounds("cluster-echo"), rounds("cluster-64k")
     assert max(lead) <= 2 * min(lead)
-    assert sum(lead) / (6 * 20) > sum(other) / (6 * 8)  # of the planned rounds
+    assert sum(lead) / (6 * 7) > sum(other) / (6 * 3)  # of the planned rounds

@@ -169,7 +169,7 @@ def test_the_stated_rate_has_rounds_from_the_first_block_on_and_unshown_workload
         cell = Cell("tls", workload, "open" if rate else "closed", rate)
         return list(Counter(one.block for one in places if one.cell == cell).values())
 
-    assert rounds(QUICK, "cluster-echo", 2_000) == [30] * 6
+    assert rounds(QUICK, "cluster-echo", 2_000) == [9] * 6
     assert rounds(QUICK, "request-128", None) == [1] * 6
 
 

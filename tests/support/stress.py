@@ -22,7 +22,7 @@ from tests.support.checks import Checks
 OPTIONS: dict[str, dict[str, Any]] = {
     "only": {"metavar": "NAME,...", "help": "run only the tests with these short names"},
     "record": {"type": Path, "help": "write the outcomes and measurements to this JSON file"},
-    "minutes": {"type": float, "help": "duration of the delivery model and the endurance test"},
+    "minutes": {"type": float, "help": "duration of a test that can run for any time"},
     "seed": {"type": int, "help": "first seed of the delivery model; seed of the attacks' garbage"},
     "rounds": {"type": int, "help": "repetitions of the scaling, refusal and cluster tests"},
     "rate": {"type": int, "help": "requests per second in the endurance test"},

@@ -43,9 +43,14 @@ fixed at `FEW_IN_FLIGHT` or less. The load then ramps up and drains quickly. Hal
 gives twice as many paired measurements, closer together in time.
 """
 ROUNDS_MAX = 60
+STEADY_SENDS = 200
+"""Servers that have idled through the other variants' windows need the CPU time of about five more
+messages, which inflates every added cost. So an open-loop window grows towards this many, as long
+as its block keeps a second round.
+"""
 OPEN_WINDOW_S, HANDLER_WINDOW_S, OPEN_ROUNDS_MAX = 0.025, 0.1, 30
-"""The length of one open-loop measurement, with the built-in echo and with the user's handler. A
-handler may stall, and a window counts only the messages that are due before its end.
+"""The least length of an open-loop measurement, with the built-in echo and with the user's handler.
+A handler may stall, and a window counts only the messages that are due before its end.
 """
 OPEN_SENDS_MIN, QUEUE_ERROR_MAX = 40, 0.05
 """An open-loop measurement expects at least this many messages, and enough of them that starting
@@ -387,7 +392,8 @@ def open_windows(profile: Profile, name: str, rate: float, found: Calibration) -
     # Over n arrivals, an M/M/1 queue that starts empty is too short by load / (1 - load)² / n.
     load = rate / found.least_rate
     sends = max(OPEN_SENDS_MIN, load / (1 - load) ** 2 / QUEUE_ERROR_MAX)
-    usual_s = HANDLER_WINDOW_S if profile.work(name).handler else OPEN_WINDOW_S
+    steady_s = min(HANDLER_WINDOW_S, STEADY_SENDS / rate, total_s / 2)
+    usual_s = HANDLER_WINDOW_S if profile.work(name).handler else steady_s
     seconds = max(
         # A short run needs its rounds more than their length: sustained load shows the stalls.
         min(1.0, profile.scale) * usual_s,
