@@ -262,6 +262,8 @@ CALIBRATED = {"latency_s": 0.001, "in_flight": {}, "is_plateau": False, "blocked
     [
         ({"generator": 0.5, "broker": 0.95}, {}, "server"),
         ({"generator": 0.95, "broker": 0.5}, {}, "load generator"),
+        ({"generator": 0.98, "broker": 1.0}, {}, "server+load generator"),
+        ({"generator": 0.9, "broker": 1.0}, {}, "server"),
         ({"generator": 0.2, "broker": 0.2, "server_proxy": 0.75}, {}, "proxy"),
         ({"generator": 0.2, "broker": 0.5, "server_proxy": 0.45}, {}, "server+proxy"),
         ({"generator": 0.2, "broker": 0.6, "server_proxy": 0.95}, {}, "proxy"),

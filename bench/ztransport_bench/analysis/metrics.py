@@ -51,6 +51,8 @@ LIMITING_SHARE, PLATEAU_SHARE = 0.85, 0.6
 """The utilisation at which a core counts as the bottleneck of a closed-loop measurement.
 `PLATEAU_SHARE` applies if raising the concurrency gained no throughput.
 """
+FULL_SHARE = 0.95
+"""From this utilisation on, the client's core is a bottleneck however busy the server's is."""
 PART_SHARE_MIN, SHARED_CORE_MAX = 0.25, 1.05
 
 
@@ -221,6 +223,10 @@ def _bottleneck(used: Sequence[Record], server: float, client: float, manifest: 
         # A handler can reach its own limit without CPU, such as that of a connection pool.
         has_handler = (scenario.get("custom") or {}).get("handler")
         return SERVER if found.get("is_plateau") and has_handler else IN_FLIGHT
+    # A server that busy-polls for the next request fills its core even if the client is the limit.
+    if server >= client >= FULL_SHARE and fmean(map(cores, used)) > SHARED_CORE_MAX:
+        parts = [*_busy_components(used, ON_SERVER), *_busy_components(used, ON_CLIENT)]
+        return "+".join(dict.fromkeys(parts))
     side = ON_SERVER if server > client else ON_CLIENT
     # With equal utilisation, client and server share one core.
     return "+".join(_busy_components(used, ROLES if server == client else side))

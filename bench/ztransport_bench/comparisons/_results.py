@@ -73,18 +73,19 @@ def question(
 def captioned_table(sweep: Sweep, unit: str, more: Scene | None = None) -> list[str]:
     """Return a workload's table of all variants but the controls, and the caption below it."""
     names, remarks = [name for name in sweep.variants if name not in TWINS], [*_load(sweep, unit)]
-    bound = (
+    bound = [
         name
         for name in names
         if sweep.closed and _workload_tables.is_generator_bound(sweep.closed, name)
-    )
+    ]
     for state, effect in EFFECTS.items():
         if affected := [
             name for name in names if sweep.stated and sweep.stated._obstacle(name) == state
         ]:
             remarks.append(f"That rate {effect} {words.listed([*map(words.named, affected)])}.")
-    if limited := words.listed([words.brief_way(name) for name in bound]):
-        remarks.append(f"The load generator, not the server, limited the rate of {limited}.")
+    if sweep.closed and (limited := words.listed([words.brief_way(name) for name in bound])):
+        limiter = _workload_tables.limiter(map(sweep.closed.of, bound))
+        remarks.append(f"{limiter} limited the rate of {limited}.")
     return [_table(sweep, names, more), " ".join(remarks)]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from ztransport_bench.analysis import metrics
 from ztransport_bench.analysis import statistics as st
@@ -63,11 +63,19 @@ def _row(scene: Scene) -> str:
 def generator_limits(scenes: Sequence[Scene], main: Sweep) -> str:
     """Name the figures of `throughput` that the load generator limited; empty if there are none."""
     parts = []
+    limited: list[st.Costs | None] = []
     for scene in scenes:
         names = [name for name in main.columns if is_generator_bound(scene, name)]
+        limited += map(scene.of, names)
         if names:
             parts.append(f'"{_row(scene)}" for {words.listed([*map(words.brief_way, names)])}')
-    return f"The load generator, not the server, limited {'; '.join(parts)}." if parts else ""
+    return f"{limiter(limited)} limited {'; '.join(parts)}." if parts else ""
+
+
+def limiter(limited: Iterable[st.Costs | None]) -> str:
+    """Name the load generator as the limit of these results, and the server if it shares that."""
+    is_shared = any(costs and metrics.SERVER in str(costs.limited_by) for costs in limited)
+    return "The load generator" + (", with the server," if is_shared else ", not the server,")
 
 
 def added_cpu(scenes: Sequence[Scene], main: Sweep) -> Grid:
