@@ -1,8 +1,9 @@
 """An echo broker that wastes a known CPU time per request, for the benchmark to detect.
 
-The environment variable BURN_NS gives the time. It is spent every few milliseconds, outside the
-handler. Spent inside, it would delay replies so that they arrive in batches, which saves the load
-generator about as much CPU time as was wasted.
+The environment variable BURN_NS gives the time. Only the variant "burned" wastes it, so the others
+differ in nothing else. It is spent every few milliseconds, outside the handler. Spent inside, it
+would delay replies so that they arrive in batches, which saves the load generator about as much CPU
+time as was wasted.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from ztransport.broker import open_broker
 __all__ = ["VARIABLE", "Burner", "main"]
 
 VARIABLE = "BURN_NS"
+VARIANT = "burned"
 PERIOD_S = 0.005
 
 
@@ -49,7 +51,7 @@ class Burner:
 
 
 async def _serve(arguments: argparse.Namespace) -> None:
-    burner = Burner(float(os.environ[VARIABLE]))
+    burner = Burner(float(os.environ[VARIABLE]) if os.environ["BENCH_VARIANT"] == VARIANT else 0.0)
     async with (
         serving.tasks() as tasks,
         open_broker(

@@ -9,35 +9,39 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
-from statistics import median
+from statistics import geometric_mean, median
 
 from tests.stress.known_answers import burner
 from tests.stress.known_answers.windows import cpu_us, measured
 from tests.support.checks import Finding
-from ztransport_bench.analysis import statistics, validity
+from ztransport_bench.analysis import intervals, metrics, statistics
 from ztransport_bench.analysis.intervals import TOO_FEW
 from ztransport_bench.analysis.record import Record, Run, timestamp
 from ztransport_bench.host.processes import InvalidMeasurement
 from ztransport_bench.plan import variants, workloads
 from ztransport_bench.run import runner
-from ztransport_bench.run.blocks import Place, Series, plan, schedule_seed
+from ztransport_bench.run.blocks import Series, plan, schedule_seed
 from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.session import Session
 
 __all__ = ["burned", "ratio", "repeats"]
 
 BURN_SHARE = 0.05
-GENERATIONS, BLOCKS_PER_GENERATION = 120, 1
+GENERATIONS, BLOCKS_PER_GENERATION = 60, 1
 REPEATS, GENERATIONS_PER_REPEAT = 40, 12
 CALLED_DIFFERENT_MAX = 3
 FOUND_MIN = 30
-ROUNDS, WINDOW_S, WARM_UP_S, CALIBRATION_S = 4, 0.05, 0.05, 0.5
+ROUNDS, WINDOW_S, WARM_UP_S, CALIBRATION_S = 20, 0.025, 0.05, 0.5
+CALIBRATIONS = 10
+RATE = 2_000.0
+"""At a higher rate, requests would queue up during a burn, and batching would repay part of it."""
+SIZE_ERROR_MAX = 0.3
 SEED = 20261122
 
-PLAIN = variants.VARIANTS["plain"]
+PLAIN = replace(variants.VARIANTS["plain"], broker=burner.__name__)
 WORK = workloads.workload("request-128-x64")
-BURNED = replace(PLAIN, name="burned", broker="tests.stress.known_answers.burner")
-COMPARED = [PLAIN, *(variants.VARIANTS[name] for name in variants.TWINS), BURNED]
+BURNED = replace(PLAIN, name=burner.VARIANT)
+COMPARED = [PLAIN, *(replace(PLAIN, name=name) for name in variants.TWINS), BURNED]
 
 
 def burned() -> list[Finding]:
@@ -49,10 +53,10 @@ def burned() -> list[Finding]:
     """
     os.environ[burner.VARIABLE] = "0"
     with Session(COMPARED, {"broker"}) as session:
-        rate = _calibrate(session)
-        windows = list(_windows(session, rate))
+        planted_us = _calibrate(session)
+        windows = list(_windows(session, RATE))
     print(f"judging {REPEATS} repeats")
-    summaries = [statistics.summarise(run) for run in repeats(windows, rate)]
+    summaries = [statistics.summarise(run) for run in repeats(windows, RATE)]
     twin, burn = (
         [one for one in (ratio(summary, name) for summary in summaries) if one is not None]
         for name in (variants.TWINS[1], BURNED.name)
@@ -63,13 +67,14 @@ def burned() -> list[Finding]:
     found = sum(one.is_resolved for one in burn)
     share = median(one.ratio.median for one in burn) - 1
     figures: dict[str, object] = {
-        "rate": rate,
+        "rate": RATE,
         "windows": len(windows),
         "invalid": sum(not one["valid"] for one in windows),
         "twin_ratios": [one.ratio.median for one in twin],
         "burn_ratios": [one.ratio.median for one in burn],
     }
     return [
+        _size(windows, planted_us),
         Finding(
             "5 % of CPU planted: found in repeats of 12 blocks",
             f"{found} of {REPEATS}, median {share:+.1%}",
@@ -86,16 +91,32 @@ def burned() -> list[Finding]:
     ]
 
 
+def _size(windows: list[Record], planted_us: float) -> Finding:
+    """Compare the added CPU time, over all windows, with what was planted."""
+    valid = [one for one in windows if one["valid"]]
+    over, base = (
+        metrics.by_round([one for one in valid if one["variant"] == name], metrics.CPU)
+        for name in (BURNED.name, PLAIN.name)
+    )
+    added = intervals.difference(intervals.ratio(over, base), intervals.level(base))
+    return Finding(
+        f"{planted_us:.2f} µs of CPU planted: measured",
+        f"{added.median:.2f} µs ({added.low:.2f} to {added.high:.2f})",
+        f"within {SIZE_ERROR_MAX:.0%}",
+        abs(added.median / planted_us - 1) <= SIZE_ERROR_MAX,
+    )
+
+
 def _calibrate(session: Session) -> float:
-    """Choose and return the request rate, and set the wasted CPU to 5 % of a request's cost."""
+    """Set the wasted CPU time to 5 % of a request's cost, and return it in µs."""
     print("calibrating the burn")
     session.restart(0)
-    peak = measured(session.measure(Asked(PLAIN, WORK, None, CALIBRATION_S, WARM_UP_S))).said
-    rate = round(WORK.rate_share * peak["completed"] / peak["seconds"])
-    asked = Asked(PLAIN, WORK, float(rate), CALIBRATION_S, WARM_UP_S)
-    costs = [cpu_us(measured(session.measure(asked))) for _ in range(3)]
-    os.environ[burner.VARIABLE] = str(BURN_SHARE * median(costs) * 1e3)
-    return float(rate)
+    asked = Asked(PLAIN, WORK, RATE, CALIBRATION_S, WARM_UP_S)
+    costs = [cpu_us(measured(session.measure(asked))) for _ in range(CALIBRATIONS)]
+    planted_us = BURN_SHARE * geometric_mean(costs)
+    os.environ[burner.VARIABLE] = str(planted_us * 1e3)
+    session.restart(0)  # The brokers read that variable when they start.
+    return planted_us
 
 
 def _windows(session: Session, rate: float) -> Iterator[Record]:
@@ -111,16 +132,8 @@ def _windows(session: Session, rate: float) -> Iterator[Record]:
             print(f"burning: block {place.block + 1}/{blocks}, {left:.0f} s left")
         variant, seed = by_name[place.cell.variant], schedule_seed(place, SEED)
         asked = Asked(variant, WORK, rate, WINDOW_S, WARM_UP_S, seed, keeps_connections=True)
-        yield from _until_valid(session, place, asked)
-
-
-def _until_valid(session: Session, place: Place, asked: Asked) -> Iterator[Record]:
-    """Yield a measurement, and repeat it while machine noise invalidates it, as real runs do."""
-    for _ in range(1 + runner.REPEATS_MAX):
-        found = runner.window(place, asked, timestamp(), session.measure(asked))
-        yield found
-        if found["valid"] or not validity.is_of_the_machine(found["reasons"]):
-            return
+        asked = replace(asked, round=place.round)
+        yield runner.window(place, asked, timestamp(), session.measure(asked))
 
 
 def repeats(windows: list[Record], rate: float) -> Iterator[Run]:

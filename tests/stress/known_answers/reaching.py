@@ -11,6 +11,9 @@ from statistics import median
 
 from tests.stress.known_answers.windows import cpu_us, measured, rate
 from tests.support.checks import Finding
+from ztransport_bench.analysis.metrics import GENERATOR, SERVER
+from ztransport_bench.analysis.record import Run, timestamp
+from ztransport_bench.analysis.statistics import Costs, summarise
 from ztransport_bench.analysis.validity import SATURATED_SHARE
 from ztransport_bench.host.generator import program
 from ztransport_bench.host.processes import Role, port_of
@@ -18,6 +21,7 @@ from ztransport_bench.plan import variants, workloads
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.run import runner
+from ztransport_bench.run.blocks import CLOSED, Cell, Place
 from ztransport_bench.run.driver import Asked, Measured
 from ztransport_bench.run.session import Session
 
@@ -25,6 +29,8 @@ __all__ = ["gateway", "generator", "publishing"]
 
 PLAIN, TLS = variants.VARIANTS["plain"], variants.VARIANTS["tls"]
 MANY = workloads.workload("request-128-x64")
+DEEP = workloads.workload("request-128")
+HARDLY_FASTER = 1.2
 GENERATOR_TIMES_MIN, SCHEDULE_TIMES = 2.0, 3.0
 GATEWAY_TIMES_MAX, PUBLISHED_MIN = 5.0, 250_000
 WINDOWS, WINDOW_S, OPEN_S, WARM_UP_S = 7, 0.5, 1.0, 0.2
@@ -45,11 +51,12 @@ class Server:
 
 
 def generator() -> list[Finding]:
-    """Check that the load generator is much faster than the Python broker that it measures.
+    """Check that a throughput is either the server's, or reported as the load generator's.
 
-    It calls the broker and a null server, which only echoes, in alternating measurement windows. In
-    closed loop, it must reach twice the broker's rate at the null server. In open loop, it
-    must keep a schedule of three times the benchmark's rate without being the bottleneck.
+    The generator calls the broker and a null server, which only echoes, in alternating windows. If
+    the null server is hardly faster, the broker was not the limit. With many requests in flight at
+    the null server, the generator is the limit. In open loop, it must keep a schedule of three
+    times the benchmark's rate.
     """
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
@@ -57,35 +64,43 @@ def generator() -> list[Finding]:
         broker = Server(stack.entries["broker"], stack.pids["broker"])
         with _null_server(session.placement["broker"]) as null:
             print("the generator's maximum rate, closed loop")
-            rates = _closed_rates(session, {"broker": broker, "null": null})
+            many, deep = (_closed_loops(session, work, [broker, null]) for work in (MANY, DEEP))
             null.stand_in(session)
             print("the generator's maximum rate, open loop")
-            sent = SCHEDULE_TIMES * MANY.rate_share * median(rates["broker"])
+            sent = SCHEDULE_TIMES * MANY.rate_share * many[0].throughput.median
             asked = Asked(PLAIN, MANY, sent, OPEN_S, WARM_UP_S)
             found = [measured(session.measure(asked)) for _ in range(WINDOWS)]
-    return [_closed_finding(rates), _open_finding(asked, found)]
+    limit = deep[1].limited_by
+    return [
+        _closed_finding(*many),
+        _closed_finding(*deep),
+        Finding("null server, 1,024 in flight: limited by", limit, GENERATOR, GENERATOR in limit),
+        _open_finding(asked, found),
+    ]
 
 
-def _closed_rates(session: Session, servers: dict[str, Server]) -> dict[str, list[float]]:
-    """Return each server's maximum messages per second, for several measurement windows."""
-    rates: dict[str, list[float]] = {name: [] for name in servers}
-    for _ in range(WINDOWS):
-        for name, server in servers.items():
+def _closed_loops(session: Session, work: Workload, servers: list[Server]) -> list[Costs]:
+    """Measure the servers in turns, and analyse each as a run does."""
+    asked = Asked(PLAIN, work, None, WINDOW_S, WARM_UP_S)
+    scenario = {"variants": [PLAIN.name], "workloads": [work.name], "rates": {}}
+    runs = [Run(Path("run"), {"seed": 0, "scenario": scenario}, []) for _ in servers]
+    for block in range(WINDOWS):
+        place = Place(block, 0, Cell(PLAIN.name, work.name, CLOSED))
+        for server, run in zip(servers, runs, strict=True):
             server.stand_in(session)
-            asked = Asked(PLAIN, MANY, None, WINDOW_S, WARM_UP_S)
-            rates[name].append(rate(measured(session.measure(asked))))
-    return rates
+            run.windows.append(runner.window(place, asked, timestamp(), session.measure(asked)))
+    return [summarise(run).scenes[0].of(PLAIN.name) for run in runs]
 
 
-def _closed_finding(rates: dict[str, list[float]]) -> Finding:
-    pairs = zip(rates["null"], rates["broker"], strict=True)
-    times = median(null / broker for null, broker in pairs)
-    shown = (
-        f"{times:.1f} × ({median(rates['null']):,.0f} of {median(rates['broker']):,.0f} a second)"
+def _closed_finding(broker: Costs, null: Costs) -> Finding:
+    times = null.throughput.median / broker.throughput.median
+    is_wrong = {SERVER: times < HARDLY_FASTER, GENERATOR: times >= GENERATOR_TIMES_MIN}
+    return Finding(
+        f"broker, {broker.in_flight:,} in flight",
+        f"limited by {broker.limited_by}; a null server is {times:.1f} × as fast",
+        f"not server below {HARDLY_FASTER:g} ×, nor generator from {GENERATOR_TIMES_MIN:g} ×",
+        not is_wrong.get(broker.limited_by),
     )
-    what = "generator's rate at a null server over that at the broker, closed loop × 64"
-    met = times >= GENERATOR_TIMES_MIN
-    return Finding(what, shown, f"at least {GENERATOR_TIMES_MIN:g} ×", met, {"rates": rates})
 
 
 def _open_finding(asked: Asked, found: list[Measured]) -> Finding:

@@ -56,7 +56,7 @@ def test_killing_a_benchmarked_process_invalidates_only_the_measurement_in_progr
 
 
 @pytest.mark.part("generator")
-def test_the_load_generator_is_twice_as_fast_as_the_broker(checks):
+def test_a_throughput_that_the_load_generator_limits_is_reported_as_such(checks):
     checks.add(*reaching.generator())
 
 
