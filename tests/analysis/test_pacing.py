@@ -81,4 +81,5 @@ def test_the_rounds_that_fit_are_spread_over_the_blocks_and_favour_the_lead(monk
 
     lead, other = rounds("cluster-echo"), rounds("cluster-64k")
     assert max(lead) <= 2 * min(lead)
-    assert sum(lead) / (6 * 7) > sum(other) / (6 * 3)  # of the planned rounds
+    # These are shares of the planned rounds after each block's first, which is never dropped.
+    assert (sum(lead) - 6) / (6 * 6) > (sum(other) - 6) / (6 * 2)
