@@ -1,5 +1,6 @@
 """An interrupted read consumes nothing, wherever the interruption strikes."""
 
+import gc
 import itertools
 import queue
 import signal
@@ -28,11 +29,13 @@ def interrupted(read, is_due):
         if is_ours and event in {"call", "c_return"} and is_due(name):
             raise Interrupted
 
+    gc.disable()  # The finalizer of an earlier test's node would swallow the interruption.
     sys.setprofile(profile)
     try:
         return read()
     finally:
         sys.setprofile(None)
+        gc.enable()
 
 
 def read_interrupted_at(place, read, send):
