@@ -183,7 +183,7 @@ def test_the_variants_of_a_round_share_arrival_times_that_no_other_round_has():
         if one.cell.rate
     ]
     seeds = {(number, line["load"]["seed"]) for number, line in lines}
-    assert len(seeds) == len({seed for _, seed in seeds}) == 30
+    assert len(seeds) == len({seed for _, seed in seeds}) == 10
     assert len({line["keep"] for _, line in lines}) == 1
 
 

@@ -99,8 +99,9 @@ def grpc(record: Path, summary: Summary) -> str:
 def _own_origin(summary: Summary) -> str:
     """Describe a section's own run, whose machine may differ from that of the page."""
     environment = summary.manifest["environment"]
-    version = environment["packages"]["ztransport"]
-    processor = f"That run used ztransport {version} on one {conditions.processor(environment)}."
+    version = environment.get("packages", {}).get("ztransport")
+    release = f"ztransport {version} on " if version else ""
+    processor = f"That run used {release}one {conditions.processor(environment)}."
     return " ".join([_results.origin(summary), processor, *_results.proxies(summary)])
 
 
