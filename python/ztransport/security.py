@@ -240,14 +240,15 @@ class TLSConfig:
 
     def _after(self, in_force: Material | None) -> Self:
         """Return a copy whose `load` accepts the lists of ``in_force``, even if they are stale."""
-        other = copy.copy(self)
-        vars(other)["_in_force"] = in_force
-        return other
+        return self._with(_in_force=in_force)
 
-    def _for_listener(self) -> Self:
-        """Return a copy that does not warn of a certificate that is only for servers."""
+    def _used(self, *, to_dial: bool) -> Self:
+        """Return a copy that warns of a certificate for servers only if it is used to dial."""
+        return self._with(_dials=to_dial)
+
+    def _with(self, **private: object) -> Self:
         other = copy.copy(self)
-        vars(other)["_dials"] = False
+        vars(other).update(private)
         return other
 
     def _fetch_trust(self) -> tuple[list[object], bytes | None]:

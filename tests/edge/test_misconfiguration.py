@@ -73,11 +73,15 @@ async def test_a_streaming_method_that_is_declared_unary_is_logged(upstream, cap
     assert "--unary" in logged(caplog)[0]
 
 
-async def test_each_cause_of_refused_tokens_is_logged_without_the_token(upstream, idp, caplog):
+@pytest.mark.parametrize("count", [1, 2])
+async def test_each_cause_of_refused_tokens_is_logged_without_the_token(
+    upstream, idp, count, caplog
+):
+    authentication = Authentication([tokens(idp) for _ in range(count)])
     key = ECKey.import_key(idp.keys[0])
     now = int(time.time())
     changes = {"exp": now - 600}, {"nbf": now + 600}, {"client_id": None}
-    async with edge(upstream.address, authentication=Authentication([tokens(idp)])) as (_, client):
+    async with edge(upstream.address, authentication=authentication) as (_, client):
         for header in [forged(idp, key, **claims) for claims in changes] * 2:
             assert await status(client, ("authorization", header)) != Code.OK
             assert header[-20:] not in caplog.text
@@ -134,3 +138,10 @@ async def test_a_certificate_for_servers_is_warned_of_only_if_it_dials(upstream,
 def test_a_node_that_dials_plaintext_needs_no_client_certificate(dial, caplog):
     server_only(dial=dial).load()
     assert ("not fit to dial" in caplog.text) == (dial == "tls")
+
+
+@pytest.mark.parametrize(("default", "dial"), [("tls", "plaintext"), ("plaintext", "tls")])
+async def test_the_warning_follows_a_nodes_own_way_to_dial(default, dial, caplog):
+    tls = server_only(dial=default)
+    async with zt.open_node(None, cluster="test", node_id="edge", tls=tls, dial=dial):
+        assert ("not fit to dial" in caplog.text) == (dial == "tls")

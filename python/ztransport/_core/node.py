@@ -900,6 +900,8 @@ def open_node(
         check_choice("idle", idle, get_args(IdleStrategy))
     for name, several in (("roles", roles), ("protocols", protocols)):
         check_several(name, several)
+    if tls and dial and dial != tls.dial:
+        tls = tls._used(to_dial=dial != "plaintext")
     native = {
         "cluster": cluster,
         "node_id": node_id,

@@ -38,6 +38,7 @@ from ztransport.edge._credentials import (
     thumbprint_of,
 )
 from ztransport.edge._foreign_tokens import ForeignTokens
+from ztransport.edge._misconfiguration import needing
 from ztransport.edge._outages import Monitored
 from ztransport.edge._proxy import FORWARDED_FOR, FORWARDED_MAX, Proxy
 from ztransport.edge.calls import ANONYMOUS, Call, Caller, Proceed, Proof
@@ -333,7 +334,9 @@ def _is_from(module: str, authenticator: Authenticator) -> bool:
 def _combined(refusals: list[Rejected]) -> Rejected:
     """Return one error for several: a temporary one if there is any, since a retry may succeed."""
     temporary = (one for one in refusals if one.code != Status.UNAUTHENTICATED)
-    return next(temporary, refused("; or ".join(dict.fromkeys(one.text for one in refusals))))
+    joined = refused("; or ".join(dict.fromkeys(one.text for one in refusals)))
+    remedy = next(filter(None, (one._operator_remedy for one in refusals)), "")
+    return next(temporary, needing(remedy, joined))
 
 
 def _attempted(shown: Shown) -> Proof:

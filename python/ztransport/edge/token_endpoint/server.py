@@ -295,7 +295,7 @@ async def open_token_endpoint(
     if tls is not None:
         no_peers: dict[str, Any] = {"node_identities": {}, "role_identities": {}}
         tls = replace(tls, client_auth="none", allowed_identities=(), **no_peers)
-    rotation = await tls_reload.begin(tls and tls._for_listener(), loader := Loader())
+    rotation = await tls_reload.begin(tls and tls._used(to_dial=False), loader := Loader())
     listener = await http.listen(parsed.host, parsed.port, reuse_port=reuse_port)
     with listener.socket:
         bound = http.address_of(listener.socket.getsockname())

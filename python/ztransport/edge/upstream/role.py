@@ -186,7 +186,7 @@ async def open_upstream_edge(
             None,
             cluster=cluster,
             node_id=node_id,
-            tls=tls and tls._for_listener(),
+            tls=tls and tls._used(to_dial=False),
             limits=limits,
             drain_timeout=drain_timeout,
             **settings,
