@@ -64,7 +64,9 @@ def project(tmp_path, monkeypatch):
         ("lib_asyncio, lib_trio", AWAITS, "trio"),
         ("lib_asyncio, own_trio", AWAITS, "trio"),
         ("own_asyncio, trio as renamed", AWAITS, "trio"),
-        ("own_asyncio, lib_trio", AWAITS, "asyncio"),
+        ("own_asyncio, lib_trio", AWAITS, "asyncio trio"),
+        ("own_asyncio, lib_portable", AWAITS, "asyncio"),
+        ("asyncio, own_trio", AWAITS, "asyncio trio"),
         ("own_asyncio, own_trio", AWAITS, "asyncio trio"),
         ("lib_portable, lib_lazy", AWAITS, ""),
         ("asyncio", "from trio import sleep\nasync def handle(_): await sleep(0)", "trio"),
@@ -111,6 +113,11 @@ def test_a_client_whose_errors_are_hidden_gets_its_loop(tmp_path, pattern, loop,
 def test_a_handler_that_uses_neither_loop_stays_under_trio_in_a_cluster(tmp_path):
     write(tmp_path / "looped.py", "async def work(): pass\nasync def handle(_): await work()")
     assert loop_of({"handler": "looped:handle", "pattern": "cluster"}) == "trio"
+
+
+def test_an_unused_import_of_asyncio_leaves_a_clusters_trio_client_under_trio(tmp_path):
+    settings = hiding(tmp_path, "cluster", "trio", f"{FALLS_BACK}\nimport asyncio")
+    assert loop_of(settings) == "trio"
 
 
 def test_the_error_of_an_asyncio_client_says_that_publishing_needs_trio(tmp_path):

@@ -46,7 +46,10 @@ def used(function: Function, module: str, imported: set[str], *, is_servicer: bo
     if nearest & LOOPS or not can_await:
         return nearest & LOOPS
     of_module = _imports([own.get(module, home)]) & LOOPS
-    return of_module or _imports(own.values()) & LOOPS or _of_libraries(libraries.values())
+    of_own = _imports(own.values()) & LOOPS
+    of_libraries = _of_libraries(libraries.values())
+    # Much code imports asyncio without needing it, so that does not overrule a use of Trio.
+    return (of_module or of_own or of_libraries) | ({"trio"} & (of_own | of_libraries))
 
 
 def _namespaces(
