@@ -529,6 +529,15 @@ def test_a_task_that_cannot_be_created_fails_only_its_own_message(backend):
 
 
 @asyncio_backends
+def test_a_task_name_that_resembles_a_default_one_is_not_seen_by_the_next_handler(backend):
+    async def rename(_):
+        assert asyncio.current_task().get_name() != "Task-0"
+        asyncio.current_task().set_name("Task-0")
+
+    call_in_every_way(backend, rename)
+
+
+@asyncio_backends
 async def test_a_task_is_reused_after_a_log_record_has_read_its_name(backend, spawned):
     async def named(_):
         return asyncio.current_task().get_name().encode()

@@ -440,10 +440,6 @@ class Loop:
             if self._watch is None and self._may_reuse and self._loop.get_task_factory() is None:
                 self._watch = validated(AsyncioWatch(_current_task()))
                 self._may_reuse = not has_failed(type(_current_task()))
-            if self._watch is not None:
-                # Since Python 3.12 a task gets its name when that is first read, as by a log
-                # record. The watch would take that for a change.
-                _current_task().get_name()
             step = pool.start(worker, self._watch)
             while step is not None:
                 try:

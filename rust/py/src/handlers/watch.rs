@@ -4,7 +4,7 @@
 //! them.
 
 use pyo3::prelude::*;
-use pyo3::types::{PyList, PyType};
+use pyo3::types::{PyInt, PyList, PyString, PyType};
 
 use crate::convert;
 
@@ -111,11 +111,25 @@ impl Snapshot {
 }
 
 #[inline]
-fn is_identical(left: &Bound<'_, PyAny>, right: &Bound<'_, PyAny>) -> bool {
-    match (left.cast_exact::<PyList>(), right.cast_exact::<PyList>()) {
-        (Ok(left), Ok(right)) => {
-            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| left.is(right))
+fn is_identical(now: &Bound<'_, PyAny>, former: &Bound<'_, PyAny>) -> bool {
+    match (now.cast_exact::<PyList>(), former.cast_exact::<PyList>()) {
+        (Ok(now), Ok(former)) => {
+            now.len() == former.len()
+                && (now.iter().zip(former))
+                    .all(|(now, former)| now.is(&former) || is_default_name(&now, &former))
         }
-        _ => left.is(right),
+        _ => now.is(former),
+    }
+}
+
+/// Since Python 3.12, an asyncio task holds only its number until its name is first read, as by a
+/// log record. Reading it in advance would slow down every task that is not reused.
+#[cold]
+fn is_default_name(name: &Bound<'_, PyAny>, number: &Bound<'_, PyAny>) -> bool {
+    match (name.cast_exact::<PyString>(), number.cast_exact::<PyInt>()) {
+        (Ok(name), Ok(number)) => {
+            (number.extract::<u64>()).is_ok_and(|number| name == format!("Task-{number}").as_str())
+        }
+        _ => false,
     }
 }
