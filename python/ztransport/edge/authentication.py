@@ -331,7 +331,7 @@ def _is_from(module: str, authenticator: Authenticator) -> bool:
     return any(one.__module__ == f"ztransport.edge.{module}" for one in type(authenticator).__mro__)
 
 
-def _combined(refusals: list[Rejected]) -> Rejected:
+def _combined(refusals: list[Rejected]) -> zt.Error:
     """Return one error for several: a temporary one if there is any, since a retry may succeed."""
     temporary = (one for one in refusals if one.code != Status.UNAUTHENTICATED)
     joined = refused("; or ".join(dict.fromkeys(one.text for one in refusals)))
