@@ -383,6 +383,21 @@ def test_no_provisional_figure_rests_on_one_window():
     first, second = (provisional.text(replace(run, windows=own)) for own in rounds)
     assert first == ""
     assert "median latency" in second
+    assert "unsure" not in second
+
+
+@pytest.mark.parametrize(
+    "noise", [{"valid": False, "reasons": ["load: busy"]}, {"cpu_us": {"broker": 5_000}}]
+)
+def test_a_noisy_load_keeps_its_provisional_rows_and_says_that_it_is_unsure(noise):
+    run = run_of(blocks=2)
+    for one in run.windows:
+        if (one["block"], one["variant"], one["workload"]) == (1, "tls", STATED[0]):
+            one.update(noise)
+    text = " ".join(provisional.text(run).split())
+    assert "median latency, µs" + " unsure" * len(NAMES) in text
+    assert "echo, 64 in flight" + " unsure" * len(NAMES) in text
+    assert "64 KiB, 64 in flight 5,000" in text
 
 
 @pytest.mark.parametrize(("workload", "faults"), [(LARGE[0], 0), (STATED[0], len(NAMES))])

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
+from itertools import repeat
 
 from ztransport_bench.analysis import intervals, metrics
 from ztransport_bench.analysis import statistics as st
@@ -12,6 +14,7 @@ from ztransport_bench.report import _cores, _workload_tables, answer, conditions
 __all__ = ["text"]
 
 TITLE = "Provisional result"
+_UNSURE = "unsure"
 _SPAN_MAX = 10
 """An interval whose ends differ by more than this factor says nothing yet."""
 
@@ -19,7 +22,7 @@ _SPAN_MAX = 10
 def text(run: Run) -> str:
     """Format the cost at the stated rate and the throughput, with their intervals.
 
-    The text is empty until a load has had enough rounds.
+    The text is empty until a load has had two rounds. Noise hides its figures, but not its rows.
     """
     scenario = run.manifest["scenario"]
     lead = scenario.get("lead") or scenario["workloads"]
@@ -30,16 +33,16 @@ def text(run: Run) -> str:
         if window["workload"] in lead
     ]
     summary = st.summarise(replace(run, windows=_as_samples(windows or run.windows)))
-    summary = replace(summary, scenes=list(filter(_has_intervals, summary.scenes)))
+    summary = replace(summary, scenes=[one for one in summary.scenes if _rounds(one, run) > 1])
     sweep = answer.main_sweep(summary)
     notes = words.wrapped(" ".join(conditions._of_background(summary)))
     closed = [scene for scene in summary.scenes if scene.rate is None]
-    if sweep.has_targets and sweep.stated and not closed:
+    if sweep.has_targets and sweep.stated and not closed and _has_intervals(sweep.stated):
         return "\n".join([TITLE, answer.of(summary).table_text(), *notes])
-    grids = [_workload_tables.throughput(closed, sweep)] if closed else []
+    grids = [_masked(_workload_tables.throughput(closed, sweep), closed)] if closed else []
     asked = scenario.get("rates_asked")
     if sweep.stated and (not asked or sweep.stated.rate in asked):
-        grids.insert(0, _workload_tables.latency(sweep))
+        grids.insert(0, _masked(_workload_tables.latency(sweep), repeat(sweep.stated)))
     if not grids:
         return ""
     tables = "\n\n".join("\n".join(answer._fitted(grid)) for grid in grids)
@@ -47,6 +50,19 @@ def text(run: Run) -> str:
     return "\n".join(
         [*lines, *words.wrapped(_cores.sentences(run.manifest, closed or sweep.rates))]
     )
+
+
+def _rounds(scene: st.Scene, run: Run) -> int:
+    return len({metrics.round_of(window) for window in scene.windows(run)})
+
+
+def _masked(grid: words.Grid, scenes: Iterable[st.Scene]) -> words.Grid:
+    """Replace the figures of each row whose load has no useful intervals yet."""
+    rows = [
+        row if _has_intervals(scene) else [row[0], *(_UNSURE for _ in row[1:])]
+        for row, scene in zip(grid.rows, scenes, strict=False)
+    ]
+    return words.Grid(grid.headers, rows)
 
 
 def _has_intervals(scene: st.Scene) -> bool:
