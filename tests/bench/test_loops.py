@@ -125,7 +125,17 @@ def test_the_error_of_an_asyncio_client_says_that_publishing_needs_trio(tmp_path
         loop_of(hiding(tmp_path, "publish", "asyncio", RAISES))
 
 
-def test_publishing_warns_that_it_may_have_measured_an_asyncio_clients_fallback(tmp_path):
+def notes_of(settings):
     short = {"blocks": 1, "seconds": 0.1, "rate": 200, "in_flight": 1, "variant": "tls"}
-    runs = measure(**hiding(tmp_path, "publish", "asyncio", FALLS_BACK), **short)
-    assert "this measured its fallback" in answer(runs).notes[0]
+    return answer(measure(**settings, **short)).notes
+
+
+def test_publishing_warns_that_it_may_have_measured_an_asyncio_clients_fallback(tmp_path):
+    notes = notes_of(hiding(tmp_path, "publish", "asyncio", FALLS_BACK))
+    assert "needs asyncio, this measured its fallback: give another --pattern" in notes[0]
+
+
+def test_a_guess_between_both_loops_warns_until_the_user_chooses_one(tmp_path):
+    settings = hiding(tmp_path, "request", "trio", f"{FALLS_BACK}\nimport asyncio")
+    assert "needs trio, this measured its fallback: give --loop" in notes_of(settings)[0]
+    assert "fallback" not in " ".join(notes_of(settings | {"loop": "trio"}))

@@ -58,8 +58,8 @@ class Handler:
     _before: str = ""
     """The name of the earlier code, if this function is part of it."""
     _checkout: Checkout | None = None
-    _may_need_asyncio: bool = False
-    """Whether it imports asyncio, although its pattern runs it under Trio."""
+    _may_need_other_loop: bool = False
+    """Whether it imports another event loop than the one that a guess or its pattern chose."""
 
     @property
     def module(self) -> str:

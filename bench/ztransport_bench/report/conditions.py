@@ -140,12 +140,16 @@ def _of_background(summary: Summary) -> Iterator[str]:
 
 
 def _of_loop(manifest: Record) -> Iterator[str]:
-    if (manifest["scenario"].get("custom") or {}).get("may_need_asyncio"):
-        yield (
-            "Your code or its libraries import asyncio, but publishing runs under Trio. If it "
-            "catches an asyncio client's errors, this measured its fallback: give another "
-            "--pattern."
-        )
+    custom = manifest["scenario"].get("custom") or {}
+    if not custom.get("may_need_other_loop"):
+        return
+    loop = custom["handler"]["loop"]
+    other = "asyncio" if loop == "trio" else "trio"
+    remedy = "another --pattern" if custom["pattern"] == "publish" else "--loop"
+    yield (
+        f"Your code ran under {loop}, but it or its libraries import {other}. If it catches the "
+        f"errors of a client that needs {other}, this measured its fallback: give {remedy}."
+    )
 
 
 def _of_database(summary: Summary) -> Iterator[str]:

@@ -177,7 +177,7 @@ def _described(work: Workload) -> Record:
         },
         "handler": handler
         and {"name": handler.name, "sha256": handler.digest, "loop": handler.loop},
-        **({"may_need_asyncio": True} if handler and handler._may_need_asyncio else {}),
+        **({"may_need_other_loop": True} if handler and handler._may_need_other_loop else {}),
         **({"method": work.method} if work.method else {}),
         **({"server": work.server} if work.protocol == GRPC else {}),
         **({"before": _identity(work._before)} if work._before else {}),

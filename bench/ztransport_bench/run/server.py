@@ -196,10 +196,13 @@ class _Process:
             return ""
         if self._job.handler.loop is None:
             return _mistakes.GUESSED_LOOP.format(" and then ".join(self._tried))
-        return _mistakes.PUBLISHES_ON_TRIO if self._may_need_asyncio() else ""
+        return _mistakes.PUBLISHES_ON_TRIO if self._may_need_other_loop() else ""
 
-    def _may_need_asyncio(self) -> bool:
-        return self._job.publishes and self._used_loops() == {"asyncio"}
+    def _may_need_other_loop(self) -> bool:
+        if self._job.publishes:
+            return self._used_loops() == {"asyncio"}
+        is_guessed = self._job.handler.loop is None and len(self._tried) == 1
+        return is_guessed and self._used_loops() == _loops.LOOPS
 
     async def _host(self, node: zt.Node, ready: Function) -> None:
         """Install the user's code, and serve.
@@ -334,7 +337,7 @@ class _Process:
             timed = await _timed(self._job, node, handle, samples)
             self._failures.take()
             code = user_code._facts(with_modules=self._job._is_paired)
-            code["_may_need_asyncio"] = self._may_need_asyncio()
+            code["_may_need_other_loop"] = self._may_need_other_loop()
             self._reply({"loop": self._revised(loop), "start_s": start_s, **code, **timed})
 
         async with zt.open_node("127.0.0.1:0", cluster="check", node_id="server", tls=None) as node:
