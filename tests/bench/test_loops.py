@@ -130,8 +130,9 @@ def notes_of(settings):
     return answer(measure(**settings, **short)).notes
 
 
-def test_publishing_warns_that_it_may_have_measured_an_asyncio_clients_fallback(tmp_path):
-    notes = notes_of(hiding(tmp_path, "publish", "asyncio", FALLS_BACK))
+@pytest.mark.parametrize("imports", ["", "import asyncio, trio"])
+def test_publishing_warns_that_it_may_have_measured_an_asyncio_clients_fallback(tmp_path, imports):
+    notes = notes_of(hiding(tmp_path, "publish", "asyncio", f"{FALLS_BACK}\n{imports}"))
     assert "needs asyncio, this measured its fallback: give another --pattern" in notes[0]
 
 

@@ -200,7 +200,7 @@ class _Process:
 
     def _may_need_other_loop(self) -> bool:
         if self._job.publishes:
-            return self._used_loops() == {"asyncio"}
+            return "asyncio" in self._used_loops()
         is_guessed = self._job.handler.loop is None and len(self._tried) == 1
         return is_guessed and self._used_loops() == _loops.LOOPS
 
