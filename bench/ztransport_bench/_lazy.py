@@ -4,10 +4,12 @@ import importlib
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from matplotlib.figure import Figure as Figure
+
     from ztransport_bench.analysis.columns import Runs as Runs
     from ztransport_bench.report.answer import Answer as Answer
 else:
-    _MODULES = {"Runs": "analysis.columns", "Answer": "report.answer"}
+    _MODULES = {"Runs": "analysis.columns", "Answer": "report.answer", "Figure": "report.charts"}
 
     def __getattr__(name):
         if name not in _MODULES:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, MaxNLocator, NullLocator
 
 from ztransport_bench.analysis.record import Record
-from ztransport_bench.report import charts, words
+from ztransport_bench.report import charts, style, words
 
 REMARK = "A peak in latency is a pause. Memory that keeps rising is a leak or a backlog."
 LINES = {
@@ -37,7 +36,7 @@ def chart(window: Record, budget_s: float | None) -> Figure | None:
         return None
     has_memory = any(second["memory_bytes"] for second in seconds)  # a target's is unknown
     heights = [2, 1] if has_memory else [1]
-    with mpl.rc_context(charts.STYLE):
+    with style.applied(charts.STYLE):
         figure = Figure((charts.WIDTH_INCHES, HEIGHT_INCHES), layout="constrained")
         figure.subplots(len(heights), sharex=True, height_ratios=heights)
         _draw_latency(figure.axes[0], seconds, budget_s)
