@@ -13,7 +13,7 @@ from matplotlib.figure import Figure
 from ztransport_bench.analysis.decision import Decision, decide
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.analysis.sweep import grpc_scene, main_sweep
+from ztransport_bench.analysis.sweep import Sweep, grpc_scene, main_sweep
 from ztransport_bench.report import (
     _capacities,
     _change_chart,
@@ -97,7 +97,7 @@ def _of_variants(summary: Summary, decision: Decision) -> Iterator[Drawing]:
         THROUGHPUT: charts.overview(summary) or charts.throughput(sweep),
     }
     if sweep.stated:
-        drawn[f"Latency: {words.title(sweep.stated)}"] = charts.percentiles(sweep)
+        drawn[f"Latency: {words.title(sweep.stated)}"] = _latency(sweep)
     if len(sweep.rates) > 1:
         by_rate = {
             TAIL: charts.latency(sweep, 0.99),
@@ -113,6 +113,15 @@ def _of_variants(summary: Summary, decision: Decision) -> Iterator[Drawing]:
     for number, (caption, figure) in enumerate(drawn.items()):
         if figure and any(panel.has_data() for panel in figure.axes):
             yield Drawing(figure, f"chart{number}", caption, remarks.get(caption, ""))
+
+
+def _latency(sweep: Sweep) -> Figure:
+    """Plot the percentiles. A run that has no intervals and no throughput gets its medians."""
+    figure = charts.percentiles(sweep)
+    if sweep.closed or figure.axes[0].has_data():
+        return figure
+    label = "median latency in µs"
+    return charts._bars(sweep.stated, lambda one: one.p50_us, words.supported_duration, label)
 
 
 def _timelines(run: Run, side: str = "") -> Iterator[Drawing]:
