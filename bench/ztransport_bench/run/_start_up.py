@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from types import FrameType
 from typing import Self
 
@@ -23,10 +25,22 @@ TOGETHER = 8
 """About this many servers start at once on one core, so each may take that many times as long."""
 WAIT_S_MAX = 3 * (1 + TOGETHER) * START_S_MAX
 """The most that `wait_s` can be for a start-up within the limit."""
+_SCHEDULER_STATISTICS = Path("/proc/thread-self/schedstat")
 REMEDY = (
     "let a servicer return, or yield once it is ready; all variants run at once, so put "
     "BENCH_VARIANT in the name of a file or lock that they cannot share"
 )
+
+
+def quiet_clock() -> float:
+    """Return a monotonic time that stands still while this thread waits for a busy core.
+
+    The trial's times decide whether `--duration` is refused, which other programs must not cause.
+    """
+    waited_ns = 0
+    with suppress(OSError):  # Some kernels lack these statistics.
+        waited_ns = int(_SCHEDULER_STATISTICS.read_bytes().split()[1])
+    return time.monotonic() - waited_ns / 1e9
 
 
 def limit_s(handler: Handler) -> float:
