@@ -24,7 +24,7 @@ def handle(message, calls=itertools.count(1)):
     handler=handle, rate=[900, 1_000], variant=["plain", "tls"], in_flight=1, blocks=1, seconds=4
 )
 def test_p99_shows_the_pause(ztransport_cost):
-    assert ztransport_cost.p99_us == ztransport_cost.figures["open_unbroken_p99_us"] > 200_000
+    assert ztransport_cost.p99_us >= ztransport_cost.figures["open_unbroken_p99_us"] > 200_000
     assert ztransport_cost.figures["open_unbroken_slowest_us"] > 299_000
     if ztransport_cost.cell.variant == "tls":
         assert "open_added_p50_us_interval" in ztransport_cost.figures

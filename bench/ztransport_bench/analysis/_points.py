@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from ztransport_bench.analysis import _reasons, _trials, metrics, validity
-from ztransport_bench.analysis._reasons import FAILED, MEETS, MISSES, UNSURE, Reason
+from ztransport_bench.analysis._reasons import MEETS, MISSES, UNSURE, Reason
 from ztransport_bench.analysis._tails import Tail
 from ztransport_bench.analysis._trials import Trial, Trials
 from ztransport_bench.analysis.statistics import Costs, Summary
@@ -88,13 +88,14 @@ def at_rate(
     """Judge the variants by all that was measured."""
     points, is_refuted = [], False
     for name, trials in by_variant.items():
-        if not (trials.short or sweep.throughput(name) or _trials.has_failed(summary, name, rate)):
+        broken = _trials.breakage(summary, name, rate)
+        if not (trials.short or sweep.throughput(name) or broken):
             continue
         point = _by_short_windows(sweep, name, trials, rate)
         point = replace(point, _short_p99_us=(point.p99_us, point.p99_high_us))
         point = _by_sustained_load(_by_staircase(sweep, point, trials, rate), trials, rate)
-        if _trials.has_failed(summary, name, rate):
-            point = _with_fault(point, Reason(FAILED))
+        if broken:
+            point = _with_fault(point, broken)
         points.append(point)
         is_refuted |= trials.refutation is not None
     points = with_shared_pauses(points, sweep.budget_s, is_refuted=is_refuted)
@@ -151,7 +152,7 @@ def _by_throughput(sweep: Sweep, name: str, rate: float, below: Trial | None) ->
     point, costs, peak = Point(name, None), sweep.in_closed_loop(name), sweep.throughput(name)
     if not (costs and peak):
         return _with_doubt(point, _reasons.NOT_OFFERED)
-    if rejection := _trials.only_rejections(costs.rejected, costs.offered):
+    if rejection := _trials.too_many_rejections(sweep, costs.rejected, costs.offered):
         return _with_fault(point, rejection)
     if rate >= validity.SATURATED_SHARE * peak:
         was_exhausted = below and below.costs.is_overloaded and below.costs.server_is_saturated
@@ -184,7 +185,8 @@ def _by_sustained_load(point: Point, trials: Trials, rate: float) -> Point:
     for load in trials.sustained:
         if load.doubt and load.rate >= rate:
             point = replace(point, unbroken=load.tail)
-            return point if point.fault else _with_doubt(point, load.doubt.cause)
+            is_settled = point.fault and not (load.is_stalled and load.rate == rate)
+            return point if is_settled else _with_doubt(point, load.doubt.cause)
         p99 = load.tail.p99_us or math.nan
         checked = _with_fault(replace(point, p99_high_us=p99, unbroken=load.tail), load.fault)
         if load.rate == rate or (load.failure and load.rate < rate):

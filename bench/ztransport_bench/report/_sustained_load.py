@@ -29,7 +29,7 @@ def observed(evidence: Evidence, variant: str) -> Iterator[str]:
         if tail._is_cut:
             planned = f"{tail._planned_s:.3g} s"
             yield f"That load was shortened from {planned}: its messages must fit in memory."
-        if load.doubt:
+        if load.doubt and not load.is_stalled:
             yield f"It is too short to confirm a budget. {CUT}"
 
 
