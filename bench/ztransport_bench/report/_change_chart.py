@@ -7,7 +7,7 @@ from matplotlib.ticker import FuncFormatter
 
 from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.report import _pair, charts, style
+from ztransport_bench.report import _pair, charts, style, words
 
 CAPTION = "Change from the earlier code"
 ROW_INCHES, BAR_HEIGHT, LABEL_OFFSET = 0.62, 0.3, 0.2
@@ -38,10 +38,17 @@ def chart(pair: _pair.Result) -> Figure | None:
             panel.text(0, place - LABEL_OFFSET, label, transform=edges, va="bottom", fontsize=9)
         # A change that counts as a tie must not fill the axis.
         low, high = panel.get_xlim()
-        panel.set_xlim(min(low, -intervals.TIE_SHARE), max(high, intervals.TIE_SHARE))
+        # Nor must a huge interval flatten the bars. Its label has its end.
+        high = min(high, words.RANGE_FACTOR * max(1, *(one.ratio.median for one, _ in shown)) - 1)
+        panel.set_xlim(min(max(low, -1), -intervals.TIE_SHARE), max(high, intervals.TIE_SHARE))
         panel.set(yticks=[], ylim=(len(shown) - 0.7, -0.75))
         panel.spines["left"].set_visible(False)
         panel.locator_params(axis="x", nbins=5)
-        panel.xaxis.set_major_formatter(FuncFormatter(lambda share, _: f"{100 * share:+z,g} %"))
+        panel.xaxis.set_major_formatter(FuncFormatter(lambda share, _: _tick(share)))
         panel.set_xlabel("now against before, with 95 % intervals", fontsize=9)
     return figure
+
+
+def _tick(share: float) -> str:
+    percent = round(100 * share, 6)
+    return f"{percent:+,g} %" if percent else "0"

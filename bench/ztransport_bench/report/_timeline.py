@@ -51,6 +51,13 @@ def chart(window: Record, budget_s: float | None) -> Figure | None:
     return figure
 
 
+def align(figures: Sequence[Figure]) -> None:
+    """Give several charts one range of latency, so that they can be compared by eye."""
+    ends = [end for figure in figures for end in figure.axes[0].get_ylim()]
+    for figure in figures:
+        charts._latency_range(figure.axes[0], min(ends) * charts.MARGIN, max(ends) / charts.MARGIN)
+
+
 def _draw_latency(panel: Axes, seconds: Sequence[Record], budget_s: float | None) -> None:
     heights = [second[name] for second in seconds for name in LINES if second[name]]
     for name, (label, colour) in LINES.items():
