@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final, TypeVar, TypeVarTuple
 import trio
 from trio.lowlevel import RunVar
 
+from ztransport._backends.gil import Claim
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -42,6 +44,7 @@ class Threads:
             self._limiter.set(limiter)
         default = trio.to_thread.current_default_thread_limiter()
         limiter.total_tokens = max(THREADS_MAX, default.total_tokens)
-        return await trio.to_thread.run_sync(
-            function, *arguments, abandon_on_cancel=abandon_on_cancel, limiter=limiter
-        )
+        with Claim():
+            return await trio.to_thread.run_sync(
+                function, *arguments, abandon_on_cancel=abandon_on_cancel, limiter=limiter
+            )

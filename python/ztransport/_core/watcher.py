@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
 from ztransport._backends import base as _loop
+from ztransport._backends.gil import Claim
 
 Stamps: TypeAlias = dict[Path, "Stamp | None"]
 
@@ -82,12 +84,15 @@ async def until(is_due: Callable[[], bool], interval: float = CHECK_SECONDS) -> 
     """
     driver, is_over = _loop.running(), threading.Event()
 
-    def check() -> None:
-        while not is_over.wait(interval) and not is_due():
-            pass
+    def check(claim: Claim) -> None:
+        while True:
+            claim.postpone(interval)
+            if is_over.wait(interval) or is_due():
+                return
 
     try:
-        await driver.wait_in_thread(check, "ztransport-files")
+        with Claim() as claim:
+            await driver.wait_in_thread(partial(check, claim), "ztransport-files")
     except RuntimeError:  # The process has reached its limit of threads.
         await driver.sleep(interval)
     finally:

@@ -11,6 +11,8 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from ztransport._backends.gil import Claim
+
 if TYPE_CHECKING:
     from typing import Self
 
@@ -102,8 +104,13 @@ class LineCopy:
             _logger.warning(text, self.dropped)
 
     def _run(self) -> None:
+        with Claim() as claim:
+            self._copy(claim)
+
+    def _copy(self, claim: Claim) -> None:
         is_last = False
         while not is_last and not self._is_broken:
+            claim.postpone(BATCH_SECONDS)
             is_last = self._closing.wait(BATCH_SECONDS)
             if batch := b"".join([self._lines.popleft() for _ in range(len(self._lines))]):
                 try:
