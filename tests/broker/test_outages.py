@@ -195,7 +195,8 @@ BOUNDS = {
     ("restarted broker", "steady"): Result(),
     ("restarted broker", "bursts"): Result(),
     ("restarted broker", "busy"): Result(late=math.inf),
-    ("far, paused broker", "steady"): Result(late=150),
+    # The calls of the pause, and of the second that may pass until the paths are compared again.
+    ("far, paused broker", "steady"): Result(late=220),
     # The calls that have waited for the far gateway's last replies move together.
     ("far, failing", "steady"): Result(lost=30, late=math.inf),
     ("old, paused broker", "steady"): Result(),
