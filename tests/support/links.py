@@ -1,7 +1,7 @@
 """A link to a server that can lag, stall or break. Unlike a relay, it drops no bytes."""
 
-import math
 import socket
+from collections import deque
 from contextlib import asynccontextmanager, suppress
 
 import trio
@@ -16,7 +16,7 @@ class Link:
         self.address, self.server = address, server
         self._flowing, self._connections = trio.Event(), set()
         self._flowing.set()
-        self._is_cut = False
+        self._is_cut, self._forgotten = False, set()
         self.delay = 0.0
         """The seconds that bytes take in each direction. Once it is set, it must stay."""
 
@@ -36,6 +36,15 @@ class Link:
         self._is_cut = False
         self._flowing.set()
 
+    def forget(self):
+        """Hold back the bytes of the open connections for ever, as a NAT does after its restart."""
+        self._forgotten = set(self._connections)
+
+    async def _wait_flowing(self, connection):
+        await self._flowing.wait()
+        if connection in self._forgotten:
+            await trio.sleep_forever()
+
     async def _carry(self, client):
         if self._is_cut or self.server is None:
             return
@@ -52,7 +61,7 @@ class Link:
     async def _copy(self, source, sink, connection):
         with suppress(*_ENDED):
             async for data in source:
-                await self._flowing.wait()
+                await self._wait_flowing(connection)
                 if self.delay:
                     await self._copy_late(data, source, sink, connection)
                 else:
@@ -62,19 +71,29 @@ class Link:
     async def _copy_late(self, data, source, sink, connection):
         async def deliver():
             with suppress(*_ENDED):
-                async for due, chunk in arriving:
-                    await trio.sleep_until(due)
-                    await self._flowing.wait()
-                    await sink.send_all(chunk)
+                while chunks or data:
+                    if not chunks:
+                        await arrived.park()
+                        continue
+                    await trio.sleep_until(chunks[0][0])
+                    await self._wait_flowing(connection)
+                    # One chunk at a time would take a busy loop seconds after a stall.
+                    due = bytearray()
+                    while chunks and chunks[0][0] <= trio.current_time():
+                        due += chunks.popleft()[1]
+                    await sink.send_all(due)
             connection.cancel()
 
-        departing, arriving = trio.open_memory_channel(math.inf)
+        chunks, arrived = deque(), trio.lowlevel.ParkingLot()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(deliver)
-            with departing, suppress(*_ENDED):
+            with suppress(*_ENDED):
                 while data:
-                    departing.send_nowait((trio.current_time() + self.delay, data))
+                    chunks.append((trio.current_time() + self.delay, data))
+                    arrived.unpark()
                     data = await source.receive_some()
+            data = b""
+            arrived.unpark()
 
 
 @asynccontextmanager

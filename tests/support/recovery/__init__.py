@@ -1,0 +1,1 @@
+"""The table of outages after which service must resume."""
