@@ -6,7 +6,7 @@ import math
 from dataclasses import asdict
 from typing import Any
 
-from ztransport_bench.analysis import _crashes, _missed
+from ztransport_bench.analysis import _missed, _trials
 from ztransport_bench.analysis.decision import Decision
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 
@@ -49,13 +49,13 @@ def of_capacity(decision: Decision, variant: str) -> dict[str, Any]:
     return figures
 
 
-def judged_p99_us(summary: Summary, decision: Decision, costs: Costs) -> float:
-    """Return the tightest budget that `--check` would pass at the rate of these results.
+def judged_p99_us(summary: Summary, decision: Decision, costs: Costs, rate: float) -> float:
+    """Return the tightest budget that `--check` would pass for these results at their rate.
 
     That is 0 if no sustained load has completed a message.
     """
     evidence = decision._evidence
-    if _crashes.reason(summary.manifest, costs.variant) or costs.failed:
+    if _trials.breakage(summary, costs.variant, rate):
         return math.inf
     trials = evidence.trials.get(costs.variant)
     own = (
