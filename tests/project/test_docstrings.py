@@ -10,7 +10,9 @@ import functools
 import importlib
 import inspect
 import itertools
+import os
 import re
+import subprocess
 import sys
 
 import pytest
@@ -167,3 +169,18 @@ def test_blocking_api_has_the_docstrings_of_the_async_api(name):
                 expected[attribute], actual[attribute] = original, text
     assert expected
     assert actual == expected
+
+
+@pytest.mark.slow
+def test_no_signature_shows_the_environment():
+    program = """
+import pydoc
+from tests.support import public_api
+for module in public_api.MODULES:
+    for name, value in public_api.exported(module):
+        assert "made-up-secret" not in pydoc.render_doc(value), name
+"""
+    environment = {**os.environ, "TOKEN": "made-up-secret"}
+    command = [sys.executable, "-c", program]
+    done = subprocess.run(command, env=environment, cwd=tree.ROOT, capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr.decode()
