@@ -70,7 +70,7 @@ def progress(config: pytest.Config) -> Callable[[str], None]:
         if reporter is None or (stage == stages[-1] and not reporter.isatty()):
             return
         with capture.global_and_fixture_disabled() if capture else nullcontext():
-            if reporter.isatty() and not line.startswith("warning: "):
+            if reporter.isatty() and not line.startswith(("warning: ", "note: ")):
                 reporter.rewrite(line, erase=True)
             else:
                 reporter.write_line(line.partition(": ")[0] if " left" in line else line)

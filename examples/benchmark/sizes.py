@@ -1,5 +1,6 @@
 import ztransport_bench
 
-for size in ("128", "4KiB", "64KiB"):
-    runs = ztransport_bench.measure(size=size, rate=400, duration="30s")
-    print(ztransport_bench.answer(runs))
+runs = ztransport_bench.measure(sizes=["128", "4KiB", "64KiB"], duration="2min")
+figure = ztransport_bench.charts(runs)["Server CPU time against size"]
+figure.set_size_inches(8, 4)
+figure.savefig("cost.pdf")

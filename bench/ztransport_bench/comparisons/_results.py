@@ -147,6 +147,11 @@ def _load(sweep: Sweep, unit: str) -> Iterator[str]:
     yield f"CPU time is per {unit}."
     if sweep.stated and sweep.closed:
         yield f"A busy server needs less for each, because many {unit}s then share one wake-up."
+    yield from doubts(rows)
+
+
+def doubts(rows: Sequence[st.Costs]) -> Iterator[str]:
+    """Say if a table's figures include disturbed windows or lost messages."""
     if any(costs.rough for costs in rows):
         yield "These figures include windows that other programs disturbed."
     if lost := sum(costs.failed + costs.unfinished for costs in rows):

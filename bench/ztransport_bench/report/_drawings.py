@@ -5,11 +5,13 @@ from __future__ import annotations
 import io
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from matplotlib.figure import Figure
 
+from ztransport_bench.analysis import _sizes
 from ztransport_bench.analysis.decision import Decision, decide
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.analysis.statistics import Summary
@@ -19,6 +21,8 @@ from ztransport_bench.report import (
     _change_chart,
     _cores,
     _pair,
+    _size_charts,
+    _size_tables,
     _timeline,
     charts,
     style,
@@ -71,6 +75,14 @@ def leading(
     run: Run, summary: Summary, pair: _pair.Result | None, decision: Decision
 ) -> Iterator[Drawing]:
     """Draw the charts at the top of the page."""
+    if sizes := _sizes.sweeps(summary):
+        for metric, caption in _size_charts.CAPTIONS.items():
+            if figure := _size_charts.chart(sizes, metric):
+                yield Drawing(figure, metric, caption, _size_charts.REMARK)
+        for size, sweep in sizes.items():
+            own = [window for window in run.windows if window["workload"] == sweep.workload]
+            yield from _timelines(replace(run, windows=own), _size_tables.span([size]))
+        return
     if pair is None:
         yield from _of_variants(summary, decision)
         yield from _timelines(run)
@@ -78,8 +90,9 @@ def leading(
     # With `--before`, whatever compares variants would show one side as if it were both.
     if figure := _change_chart.chart(pair):
         yield Drawing(figure, "change", _change_chart.CAPTION)
-    yield from _timelines(pair.runs[0], "before")
-    yield from _timelines(run, "now")
+    sides = [*_timelines(pair.runs[0], "before"), *_timelines(run, "now")]
+    _timeline.align([drawing.figure for drawing in sides])
+    yield from sides
 
 
 def of_grpc(summary: Summary) -> Drawing | None:
@@ -124,8 +137,9 @@ def _latency(sweep: Sweep) -> Figure:
     return charts._bars(sweep.stated, lambda one: one.p50_us, words.supported_duration, label)
 
 
-def _timelines(run: Run, side: str = "") -> Iterator[Drawing]:
+def _timelines(run: Run, part: str = "") -> Iterator[Drawing]:
     for number, window in enumerate(run.windows):
         if figure := _timeline.chart(window, run.manifest.get("p99_budget_s")):
-            caption = ", ".join(filter(None, [_timeline.caption(window), side]))
-            yield Drawing(figure, f"timeline{number}{side}", caption, _timeline.REMARK)
+            caption = ", ".join(filter(None, [_timeline.caption(window), part]))
+            name = f"timeline{number}{''.join(filter(str.isalnum, part))}"
+            yield Drawing(figure, name, caption, _timeline.REMARK)

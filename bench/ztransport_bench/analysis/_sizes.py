@@ -1,0 +1,70 @@
+"""Groups the results of a run with `--sizes`, and finds what holds for all its sizes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, NamedTuple
+
+from ztransport_bench.analysis import _reasons
+from ztransport_bench.analysis._reasons import Reason
+from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.analysis.sweep import Sweep, main_sweep
+
+if TYPE_CHECKING:
+    from ztransport_bench.analysis.decision import Decision
+
+Sweeps = Mapping[int, Sweep]
+"""Each size's results, by its bytes in ascending order."""
+
+
+class Common(NamedTuple):
+    """The fields of a `Decision` for all sizes together."""
+
+    recommended: tuple[str, ...]
+    ruled_out: dict[str, Reason]
+    inconclusive: dict[str, Reason]
+
+
+def parts(summary: Summary) -> dict[int, Summary]:
+    """Split a run into one for each planned size, in ascending order; none without `--sizes`.
+
+    Each is judged like a run of that size alone, so that no rule needs to know about sizes.
+    """
+    scenario = dict(summary.manifest["scenario"])
+    works = scenario.pop("sizes", {})
+    return {
+        works[name]["payload_bytes"]: replace(
+            summary,
+            manifest={**summary.manifest, "scenario": scenario | {"custom": works[name]}},
+            scenes=[scene for scene in summary.scenes if scene.workload == name],
+            _checks=[scene for scene in summary._checks if scene.workload == name],
+        )
+        for name in sorted(works, key=lambda name: works[name]["payload_bytes"])
+    }
+
+
+def sweeps(summary: Summary) -> Sweeps:
+    """Return each planned size's results, which may be empty; none without `--sizes`."""
+    return {size: main_sweep(part) for size, part in parts(summary).items()}
+
+
+def common(decisions: Sequence[Decision]) -> Common:
+    """Recommend only what every size does. A variant that fails at one size is ruled out."""
+    names = (name for one in decisions for name in (*one.recommended, *one.ruled_out))
+    unsure = {name: why for one in reversed(decisions) for name, why in one.inconclusive.items()}
+    best, ruled_out, inconclusive = [], {}, {}
+    for name in dict.fromkeys([*names, *unsure]):
+        losses = [one.ruled_out[name] for one in decisions if name in one.ruled_out]
+        failures = [reason for reason in losses if reason.cause not in _reasons.OUTDONE]
+        if all(name in one.recommended for one in decisions):
+            best.append(name)
+        elif failures or len(losses) == len(decisions) or (losses and _agree(decisions)):
+            ruled_out[name] = (failures or losses)[0]
+        else:
+            inconclusive[name] = unsure.get(name, Reason(_reasons.BY_SIZE))
+    return Common(tuple(best), ruled_out, inconclusive)
+
+
+def _agree(decisions: Sequence[Decision]) -> bool:
+    return bool(set(decisions[0].recommended).intersection(*(one.recommended for one in decisions)))

@@ -1,0 +1,73 @@
+"""Reads the list of `--sizes`, whose items are numbers of bytes or payload files."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.plan import quantities
+
+OPTION = "--sizes"
+COUNT_MAX = 32
+EXAMPLE = "such as 128,4KiB,64KiB"
+THOUSANDS = re.compile(r"0\d\d(?!\S*\.)")
+"""Matches the rest of 4,096 after its comma."""
+
+
+class Item(NamedTuple):
+    """The setting that an item of the list stands for, and the name of its file, if any."""
+
+    setting: dict[str, object]
+    file: str = ""
+
+
+def parsed(given: Iterable[object], folder: Path) -> list[Item]:
+    """Read the items, with files relative to `folder`. Raises BenchError."""
+    items = [_item(part, folder) for one in given for part in _split(one, folder)]
+    if not 2 <= len(items) <= COUNT_MAX:
+        raise BenchError(
+            f"{OPTION} takes 2 to {COUNT_MAX} sizes or files, {EXAMPLE}: for one, give --size or "
+            "--payload"
+        )
+    return items
+
+
+def anchored(given: Iterable[object], folder: Path) -> list[object]:
+    """Make a TOML file's payload files relative to that file. Raises BenchError."""
+    return [value for item in parsed(given, folder) for value in item.setting.values()]
+
+
+def _split(given: object, folder: Path) -> Iterator[object]:
+    if not isinstance(given, str) or _file(given, folder):
+        yield given
+        return
+    for part in filter(None, map(str.strip, given.split(","))):
+        if THOUSANDS.match(part):
+            raise BenchError(f"{OPTION} {given}: commas separate the sizes, so write 4096 or 4KiB")
+        yield part
+
+
+def _item(given: object, folder: Path) -> Item:
+    if isinstance(given, bytes):
+        return Item({"payload": given})
+    if not isinstance(given, Path):
+        with suppress(BenchError):
+            return Item({"size": quantities.size(OPTION, given)})
+    if isinstance(given, str | Path) and (path := _file(given, folder)):
+        return Item({"payload": path}, path.name)
+    shown = given if isinstance(given, str | Path | int | float) else type(given).__name__
+    raise BenchError(
+        f"{OPTION}: {shown} is neither a whole number of bytes nor a file: give sizes, {EXAMPLE}, "
+        "or a file with one message for each"
+    )
+
+
+def _file(name: str | Path, folder: Path) -> Path | None:
+    with suppress(OSError, RuntimeError):  # The name is too long, or that of an unknown user.
+        if (path := folder / Path(name).expanduser()).is_file():
+            return path
+    return None
