@@ -22,8 +22,8 @@ pytestmark = pytest.mark.skipif(IS_FREE_THREADED, reason="there is no GIL")
 
 
 @pytest.fixture(autouse=True)
-def own_claims(monkeypatch):
-    monkeypatch.setattr(gil, "claims", set())
+def own_claims():
+    gil.claims.clear()  # Those of earlier tests' threads.
 
 
 @pytest.fixture
