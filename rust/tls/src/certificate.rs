@@ -16,6 +16,7 @@ use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
 use crate::distinguished_name;
 use crate::error::{Error, ErrorKind};
+use crate::unreadable;
 
 const ID_KP_SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 const ID_KP_CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
@@ -35,6 +36,14 @@ impl Purpose {
         match self {
             Self::Server => webpki::KeyUsage::server_auth(),
             Self::Client => webpki::KeyUsage::client_auth(),
+        }
+    }
+
+    /// The name of the extended key usage for this role.
+    pub(crate) fn usage_name(self) -> &'static str {
+        match self {
+            Self::Server => "serverAuth",
+            Self::Client => "clientAuth",
         }
     }
 
@@ -64,6 +73,11 @@ impl Certificate {
             names: names.map(|(_, names)| names.0),
             parsed,
         })
+    }
+
+    /// Parses a DER certificate, or explains why that fails.
+    pub(crate) fn read(der: &[u8]) -> Result<Self, Error> {
+        Self::parse(der).ok_or_else(|| unreadable::defect(der).map_or_else(malformed, Error::from))
     }
 
     fn fields(&self) -> &TbsCertificate {

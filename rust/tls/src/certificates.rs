@@ -2,18 +2,16 @@
 
 use p12_keystore::Pkcs12Archive;
 use rustls::pki_types::CertificateDer;
-use x509_cert::der::asn1::AnyRef;
-use x509_cert::der::oid::db::rfc5911::ID_SIGNED_DATA;
 use x509_cert::der::{Decode, Encode, Header, Reader, SliceReader};
 
 use crate::config::{Password, Source};
-use crate::crl_scope::elements;
 use crate::error::Error;
 use crate::key_store::open_store;
 use crate::pem::{self, Section};
 use crate::private_key::{check_not_java_store, is_pkcs12};
 use crate::source::Content;
 use crate::store_entries::{self, Selection};
+use crate::unreadable::is_pkcs7;
 
 const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
 const IGNORED_SETTINGS: &str = "holds a TRUSTED CERTIFICATE whose trust settings are ignored, so \
@@ -21,6 +19,10 @@ const IGNORED_SETTINGS: &str = "holds a TRUSTED CERTIFICATE whose trust settings
      strip them with openssl x509 -in FILE";
 const PKCS7: &str = "is a PKCS#7 bundle (.p7b), which is not supported; convert it with openssl \
      pkcs7 -print_certs -in FILE, adding -inform DER if it is binary";
+const PKCS7_SECTION: &str = "holds a PKCS#7 bundle (.p7b), which is not supported and is left out; \
+     save that section alone, and convert it with openssl pkcs7 -print_certs -in FILE";
+const TRAILING_BYTES: &str = "is a DER certificate with more bytes after it, such as a line break; \
+     convert it with openssl x509 -inform DER -in FILE";
 const EMPTY_DER_SEQUENCE: &[u8] = &[0x30, 0];
 const EMPTY_STORE: &str = "is a PKCS#12 store without a certificate; export it with the chain";
 
@@ -91,11 +93,6 @@ pub(crate) fn read_trusted(
     opened.map_err(|reason| content.error(reason))
 }
 
-fn is_pkcs7(der: &[u8]) -> bool {
-    let kind = AnyRef::from_der(der).into_iter().flat_map(elements).next();
-    kind.is_some_and(|kind| kind.decode_as() == Ok(ID_SIGNED_DATA))
-}
-
 fn parse(
     bytes: &[u8],
     password: Option<&Password>,
@@ -110,15 +107,23 @@ fn parse(
     }
     let sections = pem::sections(bytes)?;
     let certificates: Vec<_> = sections.iter().filter_map(certificate).collect();
+    let has_pkcs7 = sections.iter().any(|section| section.label == "PKCS7");
+    let has_settings = sections.iter().any(has_trust_settings);
+    let warning = (has_pkcs7.then_some(PKCS7_SECTION)).or(has_settings.then_some(IGNORED_SETTINGS));
     match certificates.is_empty() {
-        true if sections.iter().any(|section| section.label == "PKCS7") => Err(PKCS7),
+        true if has_pkcs7 => Err(PKCS7),
         true if pem::is_utf16(bytes) => Err(pem::UTF16),
+        true if begins_with_certificate(bytes) => Err(TRAILING_BYTES),
         true => Err("holds no PEM section CERTIFICATE"),
         false => Ok(Selection {
             certificates,
-            warning: (sections.iter().any(has_trust_settings)).then(|| IGNORED_SETTINGS.to_owned()),
+            warning: warning.map(str::to_owned),
         }),
     }
+}
+
+fn begins_with_certificate(bytes: &[u8]) -> bool {
+    first_element(bytes).is_some_and(|der| x509_cert::Certificate::from_der(der).is_ok())
 }
 
 fn has_trust_settings(section: &Section) -> bool {

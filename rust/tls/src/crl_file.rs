@@ -7,8 +7,8 @@
 use x509_cert::der::asn1::AnyRef;
 use x509_cert::der::{Decode, Tag, Tagged};
 
+use crate::asn1::elements;
 use crate::certificates::first_element;
-use crate::crl_scope::elements;
 use crate::pem::{self, Part};
 
 const LABEL: &str = "X509 CRL";

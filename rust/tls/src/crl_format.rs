@@ -14,8 +14,8 @@ use x509_cert::ext::Extensions;
 use x509_cert::name::Name;
 use x509_cert::time::Time;
 
+use crate::asn1::elements;
 use crate::certificate::Certificate;
-use crate::crl_scope::elements;
 
 const MALFORMED: &str = "holds a malformed list; fetch it again";
 const CERTIFICATE: &str = "holds a certificate, not a revocation list; fetch that CA's list";

@@ -4,6 +4,7 @@ use x509_cert::der::asn1::AnyRef;
 use x509_cert::der::oid::db::rfc5280::ID_CE_CRL_DISTRIBUTION_POINTS;
 use x509_cert::der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
 
+use crate::asn1::elements;
 use crate::certificate::Certificate;
 
 // Context-specific tags, from RFC 5280 sections 4.2.1.6, 4.2.1.13 and 5.2.5.
@@ -79,10 +80,4 @@ fn fields(parent: AnyRef<'_>, tag: Tag) -> Option<Vec<AnyRef<'_>>> {
         fields.push(AnyRef::decode(&mut reader).ok()?);
     }
     (parent.tag() == tag).then_some(fields)
-}
-
-/// The elements of a constructed DER value, up to the first malformed one.
-pub(crate) fn elements(parent: AnyRef<'_>) -> impl Iterator<Item = AnyRef<'_>> {
-    let mut reader = SliceReader::new(parent.value()).ok();
-    std::iter::from_fn(move || AnyRef::decode(reader.as_mut()?).ok())
 }

@@ -86,6 +86,8 @@ pub struct Error {
     detail: String,
     /// Advice on fixing this particular error, shown in place of the generic advice for its kind.
     remedy: Option<&'static str>,
+    /// Whether a CA is at fault, which the generic description of the kind would not say.
+    is_about_ca: bool,
 }
 
 impl Error {
@@ -110,13 +112,21 @@ impl Error {
         self
     }
 
-    /// Replaces this error's detail and remedy with those of `other`.
+    pub(crate) fn detail(&self) -> &str {
+        &self.detail
+    }
+
+    pub(crate) fn about_ca(mut self) -> Self {
+        self.is_about_ca = true;
+        self
+    }
+
+    /// Replaces this error's description and remedy with those of `other`.
     pub(crate) fn with_details_of(self, other: Self) -> Self {
-        let (detail, remedy) = (other.detail, other.remedy);
         Self {
-            detail,
-            remedy,
-            ..self
+            kind: self.kind,
+            from_peer: self.from_peer,
+            ..other
         }
     }
 
@@ -159,6 +169,7 @@ impl Error {
 
     fn summary(&self) -> &'static str {
         match &self.kind {
+            _ if self.is_about_ca => "certificate has an unfit CA",
             ErrorKind::UntrustedIssuer => "certificate is not signed by a trusted CA",
             // `certificate_expired` also covers "not yet valid" (RFC 8446 section 6.2).
             ErrorKind::CertificateExpired if self.from_peer => {
@@ -254,6 +265,7 @@ impl From<ErrorKind> for Error {
             from_peer: false,
             detail: String::new(),
             remedy: None,
+            is_about_ca: false,
         }
     }
 }
@@ -276,11 +288,15 @@ impl From<rustls::Error> for Error {
             rustls::Error::PeerIncompatible(ref why) if is_version(why) => {
                 ErrorKind::ProtocolVersionRefused.into()
             }
-            rustls::Error::PeerIncompatible(
-                why @ (PeerIncompatible::NoKxGroupsInCommon
-                | PeerIncompatible::NoCipherSuitesInCommon
-                | PeerIncompatible::NoSignatureSchemesInCommon),
-            ) => Self::with_detail(ErrorKind::NothingShared, format!("{why:?}")),
+            rustls::Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon) => {
+                nothing_shared("key exchange group")
+            }
+            rustls::Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
+                nothing_shared("cipher suite")
+            }
+            rustls::Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon) => {
+                nothing_shared("signature algorithm")
+            }
             rustls::Error::PeerMisbehaved(PeerMisbehaved::SelectedUnofferedApplicationProtocol) => {
                 ErrorKind::ALPNRefused.into()
             }
@@ -339,10 +355,31 @@ impl Error {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 ErrorKind::NameMismatch
             }
-            _ => ErrorKind::BadCertificate,
+            CertificateError::Other(other) => {
+                return Self::with_detail(ErrorKind::BadCertificate, in_words(&other.0));
+            }
+            _ => return Self::with_detail(ErrorKind::BadCertificate, in_words(reason)),
         };
         Self::with_detail(kind, reason)
     }
+}
+
+fn nothing_shared(what: &str) -> Error {
+    Error::with_detail(ErrorKind::NothingShared, format!("no {what} in common"))
+}
+
+/// Spells out the name of a library's error that has no text of its own, without its fields.
+pub(crate) fn in_words(error: &impl fmt::Debug) -> String {
+    let debug = format!("{error:?}");
+    let name = debug.split(|c: char| !c.is_ascii_alphanumeric()).next();
+    let mut words = String::new();
+    for letter in name.unwrap_or_default().trim_end_matches("Context").chars() {
+        if letter.is_ascii_uppercase() && !words.is_empty() {
+            words.push(' ');
+        }
+        words.push(letter.to_ascii_lowercase());
+    }
+    words
 }
 
 fn is_version(why: &PeerIncompatible) -> bool {
@@ -399,6 +436,16 @@ mod tests {
         for other in [10, 20, 22, 47, 50, 51, 71, 80, 109, 112, 255] {
             assert_eq!(kind_of(other), ErrorKind::PeerAlert(other));
         }
+    }
+
+    #[test]
+    fn an_error_without_a_text_is_spelled_out_without_its_fields() {
+        let error = CertificateError::UnsupportedSignatureAlgorithmContext {
+            signature_algorithm_id: vec![6, 9],
+            supported_algorithms: Vec::new(),
+        };
+        let detail = Error::from_certificate(&error).detail;
+        assert_eq!(detail, "unsupported signature algorithm");
     }
 
     #[test]

@@ -14,8 +14,8 @@ use zeroize::Zeroizing;
 use crate::config::Password;
 
 pub(crate) const NO_PASSWORD: &str = "is encrypted; give private_key_password";
-pub(crate) const WRONG_PASSWORD: &str =
-    "cannot be opened with this private_key_password: it is wrong, or the file is damaged";
+pub(crate) const WRONG_PASSWORD: &str = "cannot be opened with this private_key_password: it is wrong, or the file is damaged; in \
+     YAML, quote a password that looks like a number";
 const OLD_STORE: &str = "is a PKCS#12 store with legacy encryption (RC2 or 3DES with SHA-1); \
      convert it with openssl pkcs12 -export, or keytool of Java 17 and later; in cert-manager, \
      set keystores.pkcs12.profile: Modern2023";

@@ -6,7 +6,7 @@ use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::{CertifiedKey, SigningKey};
 
-use crate::certificate::{Certificate, Purpose, malformed};
+use crate::certificate::{Certificate, Purpose};
 use crate::certificates;
 use crate::config::{CHAIN_CERTIFICATES_MAX, Options, Profile, Source};
 use crate::error::{Error, ErrorKind};
@@ -14,7 +14,9 @@ use crate::private_key::PrivateKey;
 use crate::profile;
 use crate::source::Content;
 use crate::store_entries;
+use crate::unreadable::{self, Defect};
 use crate::unsupported;
+use crate::weakness;
 
 const CHAIN_OPTION: &str = "certificate_chain";
 const KEY_OPTION: &str = "private_key";
@@ -22,6 +24,14 @@ const WORLD_READABLE: &str = "can be read by everybody on this machine; restrict
      600, or give the mounted secret the mode 0440";
 const WORLD_WRITABLE: &str = "can be changed by everybody on this machine; chmod 600 it";
 const GROUP_ACCESSIBLE: &str = "can be read or changed by its group; chmod 600 it";
+
+const EXPLICIT_CURVE: &str = "its key has explicit curve parameters, which are not supported; \
+     convert the key with openssl ec -param_enc named_curve, or make one with -pkeyopt \
+     ec_param_enc:named_curve, and issue the certificate again";
+const COMPRESSED_POINT: &str = "its key is a compressed or hybrid point, which is not supported; \
+     convert the key with openssl ec -conv_form uncompressed, and issue the certificate again";
+const OLD_VERSION: &str = "issue it with a subjectAltName extension (openssl x509 -req -extfile), \
+     which makes it version 3";
 
 const TOO_MANY: &str = "has more than 16 certificates, which peers refuse; keep only the leaf and \
      its issuers, and put other CAs into trust";
@@ -43,6 +53,8 @@ const ENTRY_BYTES: usize = 5;
 pub(crate) struct Credentials {
     pub(crate) certified: Arc<CertifiedKey>,
     pub(crate) leaf: Certificate,
+    /// The file or option that has the chain, for messages.
+    pub(crate) name: String,
     /// The TLS roles, server or client, in which this node presents the chain.
     pub(crate) purposes: &'static [Purpose],
     /// The error that ztransport peers will raise for this chain, if it uses an extension that
@@ -121,9 +133,8 @@ fn load_one(sources: &ChainSources<'_>, options: &Options) -> Result<Option<Cred
         &content,
         &mut warnings,
     )?;
-    let signing = signing_key(&key, &content)?;
     let leaf = parsed(&chain[0], &name)?;
-    check_pair(&leaf, &*signing, &content, &name)?;
+    let signing = signing_key(&key, &content, &leaf, &name)?;
     check_chain(&chain, &name, options, &mut warnings)?;
     if options.profile == Profile::Grpcio {
         let fault = profile::check_own(options.profile, &leaf, &sources.purposes[..1]).err();
@@ -137,6 +148,7 @@ fn load_one(sources: &ChainSources<'_>, options: &Options) -> Result<Option<Cred
         purposes: sources.purposes,
         certified: Arc::new(CertifiedKey::new(chain, signing)),
         leaf,
+        name,
         unsupported,
         warnings,
     }))
@@ -197,32 +209,37 @@ fn chain(
     }
 }
 
-fn signing_key(key: &PrivateKey, content: &Content) -> Result<Arc<dyn SigningKey>, Error> {
-    any_supported_type(&key.der()).map_err(|_| {
-        content.error(
-            "is neither an RSA (2048 bits or more), an ECDSA (P-256, P-384, P-521) \
-             nor an Ed25519 key",
-        )
+/// Makes the signing key, which must be that of `leaf`.
+fn signing_key(
+    key: &PrivateKey,
+    content: &Content,
+    leaf: &Certificate,
+    chain_name: &str,
+) -> Result<Arc<dyn SigningKey>, Error> {
+    let reason = match any_supported_type(&key.der()) {
+        Ok(signing) if signing.public_key() == Some(leaf.key_der()) => return Ok(signing),
+        Ok(_) => format!("is not the key of the first certificate in {chain_name}"),
+        Err(_) => key.refusal().to_owned(),
+    };
+    // Keys are compared by their encoding, so one in another form differs even from itself.
+    Err(match unsupported_form(leaf) {
+        Some(form) => Error::configuration(chain_name, form),
+        None => content.error(reason),
     })
 }
 
-fn parsed(der: &[u8], name: &str) -> Result<Certificate, Error> {
-    let malformed = || Error::configuration(name, "holds a malformed certificate");
-    Certificate::parse(der).ok_or_else(malformed)
+fn unsupported_form(leaf: &Certificate) -> Option<&'static str> {
+    let explicit = weakness::has_explicit_curve(leaf.key()).then_some(EXPLICIT_CURVE);
+    explicit.or(weakness::has_compressed_point(leaf.key()).then_some(COMPRESSED_POINT))
 }
 
-fn check_pair(
-    leaf: &Certificate,
-    key: &dyn SigningKey,
-    content: &Content,
-    chain_name: &str,
-) -> Result<(), Error> {
-    match key.public_key() {
-        Some(public) if public == leaf.key_der() => Ok(()),
-        _ => Err(content.error(format!(
-            "is not the key of the first certificate in {chain_name}"
-        ))),
-    }
+fn parsed(der: &[u8], name: &str) -> Result<Certificate, Error> {
+    Certificate::parse(der).ok_or_else(|| match unreadable::defect(der) {
+        Some(Defect { cause, remedy }) => {
+            Error::configuration(name, format!("certificate 1: {cause}; {remedy}"))
+        }
+        None => Error::configuration(name, "holds a malformed certificate"),
+    })
 }
 
 /// Checks that this node's leaf is valid now, and that its chain is within the size and depth that
@@ -256,7 +273,7 @@ fn check_chain(
     }
     let mut issuers = Vec::new();
     for (index, der) in chain.iter().enumerate().skip(1) {
-        let found = Certificate::parse(der).ok_or_else(malformed);
+        let found = Certificate::read(der);
         let checked = found.and_then(|one| one.check_validity(now).map(|()| issuers.push(one)));
         warnings.extend(checked.err().map(|error| {
             let needed = "peers that need it refuse this node";
@@ -298,7 +315,7 @@ fn check_leaf(
     profile::check_own(options.profile, leaf, purposes)
         .map_err(|error| own_certificate_error(name, &error))?;
     if !leaf.is_version_3() {
-        let old = Error::from(ErrorKind::CertificateVersion);
+        let old = Error::from(ErrorKind::CertificateVersion).with_remedy(OLD_VERSION);
         warnings.push(format!("{name}: {old}"));
     }
     for purpose in purposes {

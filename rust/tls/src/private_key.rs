@@ -8,6 +8,7 @@ use pkcs8::spki::AlgorithmIdentifierRef;
 use rustls::pki_types::PrivateKeyDer;
 use zeroize::Zeroizing;
 
+use crate::asn1::elements;
 use crate::config::Password;
 use crate::error::Error;
 use crate::key_store::{NO_PASSWORD, WRONG_PASSWORD, open_store};
@@ -21,6 +22,9 @@ const PBKDF2_ROUNDS_MAX: u32 = 10_000_000;
 const SCRYPT_BYTES_MAX: u64 = 256 << 20;
 /// Maximum scrypt parallelization parameter, which is the number of passes over its memory.
 const SCRYPT_PASSES_MAX: u16 = 16;
+
+/// The size of the longest RSA modulus, with its sign byte.
+const MODULUS_BYTES_MAX: usize = 8192 / 8 + 1;
 
 const ID_DSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10040.4.1");
 
@@ -37,6 +41,12 @@ const JAVA_STORE: &str = "is a Java key store (JKS or JCEKS); convert it with ke
 const DSA: &str = "is a DSA key, which TLS 1.3 does not support; make an ECDSA, Ed25519 or RSA key";
 const RSASSA_PSS: &str = "is an RSASSA-PSS key, which is not supported; make a plain RSA key, which \
      TLS 1.3 uses with PSS as well, or an ECDSA one";
+const MULTI_PRIME: &str = "is an RSA key with more than two primes, which is not supported; make a \
+     key with two primes, and issue a certificate for it";
+const LONG_RSA: &str = "is an RSA key of more than 8192 bits, which is not supported; make a shorter \
+     key, and issue a certificate for it";
+const OTHER_ALGORITHM: &str = "is neither an RSA (2048 bits or more), an ECDSA (P-256, P-384, P-521) \
+     nor an Ed25519 key, or is damaged; make such a key, and issue a certificate for it";
 const OPENSSH: &str = "is an OpenSSH key; convert a copy with ssh-keygen -p -m PKCS8";
 
 /// A decrypted private key, with its chain if it came from a PKCS#12 store.
@@ -69,6 +79,22 @@ impl PrivateKey {
             KeyFormat::Pkcs8 => PrivateKeyDer::Pkcs8(self.der[..].into()),
             KeyFormat::Pkcs1 => PrivateKeyDer::Pkcs1(self.der[..].into()),
             KeyFormat::Sec1 => PrivateKeyDer::Sec1(self.der[..].into()),
+        }
+    }
+
+    /// Explains why rustls makes no signing key of this one.
+    pub(crate) fn refusal(&self) -> &'static str {
+        let wrapped = PrivateKeyInfoRef::from_der(&self.der);
+        let inner = wrapped.map_or(&self.der[..], |info| info.private_key.as_bytes());
+        let fields = AnyRef::from_der(inner).into_iter().flat_map(elements);
+        // An RSA key begins with its version and modulus (RFC 8017 appendix A.1.2).
+        let mut numbers = fields
+            .filter(|one| one.tag() == Tag::Integer)
+            .map(AnyRef::value);
+        match (numbers.next(), numbers.next()) {
+            (Some([1]), Some(_)) => MULTI_PRIME,
+            (_, Some(modulus)) if modulus.len() > MODULUS_BYTES_MAX => LONG_RSA,
+            _ => OTHER_ALGORITHM,
         }
     }
 

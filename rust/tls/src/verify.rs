@@ -17,7 +17,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use webpki::EndEntityCert;
 
-use crate::certificate::{Certificate, Name, Presented, Purpose, listed, malformed};
+use crate::certificate::{Certificate, Name, Presented, Purpose, listed};
 use crate::config::{ClientAuth, Options, Profile};
 use crate::error::{Error, ErrorKind};
 use crate::identity::{IdentityFilter, spiffe_domain};
@@ -117,8 +117,7 @@ impl PeerVerifier {
         role: (Purpose, Option<&ServerName<'_>>),
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let leaf =
-            Certificate::parse(der).ok_or_else(|| verifier_state::stash_error(malformed()))?;
+        let leaf = Certificate::read(der).map_err(verifier_state::stash_error)?;
         let presented = Presented {
             der,
             leaf,
@@ -168,6 +167,9 @@ fn name_mismatch(dialled: &str, names: &[Name]) -> Error {
     }
     let detail = format!("dialled: {dialled}, its names: {}", listed(names));
     let error = Error::with_detail(ErrorKind::NameMismatch, detail);
+    if names.iter().any(|name| has_final_dot_for(name, dialled)) {
+        return error.with_remedy("a name with a final dot never matches: issue it without one");
+    }
     match names
         .iter()
         .any(|name| is_short_wildcard_for(name, dialled))
@@ -178,6 +180,12 @@ fn name_mismatch(dialled: &str, names: &[Name]) -> Error {
         ),
         false => error,
     }
+}
+
+/// Whether `name` is `host`, but with a final dot, which RFC 5280 does not allow.
+fn has_final_dot_for(name: &Name, host: &str) -> bool {
+    let bare = name.text().strip_suffix('.');
+    bare.is_some_and(|bare| bare.eq_ignore_ascii_case(host.trim_end_matches('.')))
 }
 
 /// Whether `name` would match `host`, but that webpki ignores a wildcard before a single label.

@@ -5,7 +5,7 @@
 //! multiple of 8, are refused because they come from broken generators.
 
 use x509_cert::der::asn1::{ObjectIdentifier, UintRef};
-use x509_cert::der::{Decode, Reader, SliceReader};
+use x509_cert::der::{Decode, Reader, SliceReader, Tag, Tagged};
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
@@ -37,6 +37,9 @@ pub(crate) fn of_key(key: &SubjectPublicKeyInfoOwned) -> Option<String> {
     match key.algorithm.oid {
         RSA => of_rsa(key.subject_public_key.raw_bytes()),
         ED25519 => None,
+        EC if has_explicit_curve(key) => {
+            Some("its key has explicit curve parameters instead of a named curve".to_owned())
+        }
         EC => {
             let curve = key.algorithm.parameters.as_ref();
             let curve = curve.and_then(|curve| curve.decode_as::<ObjectIdentifier>().ok());
@@ -48,6 +51,38 @@ pub(crate) fn of_key(key: &SubjectPublicKeyInfoOwned) -> Option<String> {
         RSASSA_PSS => Some("its key is for RSASSA-PSS alone; use a plain RSA key".to_owned()),
         _ => Some("its key is neither RSA nor ECDSA nor Ed25519".to_owned()),
     }
+}
+
+pub(crate) fn is_rsa(key: &SubjectPublicKeyInfoOwned) -> bool {
+    key.algorithm.oid == RSA
+}
+
+/// Whether an elliptic key spells out its curve, which RFC 5480 section 2.1.1 forbids.
+pub(crate) fn has_explicit_curve(key: &SubjectPublicKeyInfoOwned) -> bool {
+    let parameters = key.algorithm.parameters.as_ref();
+    key.algorithm.oid == EC && parameters.is_some_and(|curve| curve.tag() == Tag::Sequence)
+}
+
+/// Whether an elliptic key's point is in compressed or hybrid form (SEC 1 section 2.3.3).
+pub(crate) fn has_compressed_point(key: &SubjectPublicKeyInfoOwned) -> bool {
+    key.algorithm.oid == EC && matches!(key.subject_public_key.raw_bytes(), [2 | 3 | 6 | 7, ..])
+}
+
+/// Names a signature algorithm that webpki does not support.
+pub(crate) fn signature_name(algorithm: ObjectIdentifier) -> String {
+    let arcs: Vec<u32> = algorithm.arcs().collect();
+    let name = match arcs[..] {
+        [1, 2, 840, 113_549, 1, 1, 4] => "MD5",
+        [1, 2, 840, 113_549, 1, 1, 5] | [1, 2, 840, 10_045, 4, 1] => "SHA-1",
+        [1, 2, 840, 113_549, 1, 1, 14] | [1, 2, 840, 10_045, 4, 3, 1] => "SHA-224",
+        [1, 2, 840, 113_549, 1, 1, 15 | 16] => "a truncated SHA-512",
+        [1, 2, 840, 113_549, 1, 1, 10] => "RSA-PSS with an unusual salt length or digest",
+        [1, 2, 840, 10_040, 4, 3] | [2, 16, 840, 1, 101, 3, 4, 3, 1..=8] => "DSA",
+        [2, 16, 840, 1, 101, 3, 4, 3, 9..=16] => "SHA-3",
+        [1, 3, 101, 113] => "Ed448",
+        _ => return format!("the algorithm {algorithm}"),
+    };
+    name.to_owned()
 }
 
 /// Describes why a signature algorithm is weak; `None` if it is acceptable.
