@@ -37,7 +37,8 @@ class LogThread:
 
     def __init__(self, concurrency: Concurrency) -> None:
         self._concurrency = concurrency
-        self._calls: Queue[Callable[[], object]] = concurrency.new_queue()
+        self._is_stopped = False
+        self._calls: Queue[Callable[[], object] | None] = concurrency.new_queue()
         concurrency.start_worker(self._work, "ztransport-log")
         for name in LOGGERS:
             # Insert this filter first, so that the program's own filters see each record only once,
@@ -47,11 +48,20 @@ class LogThread:
     def flush(self) -> None:
         """Wait for the queued records, but briefly: the caller may hold a log handler's lock."""
         # Daemon threads no longer run while the interpreter finalizes.
-        if self._concurrency.may_block() and not sys.is_finalizing():
+        if self._concurrency.may_block() and not (self._is_stopped or sys.is_finalizing()):
             handled = self._concurrency.new_queue()
             self._calls.put(functools.partial(handled.put, None))
             with suppress(queue.Empty):
                 handled.get(timeout=FLUSH_TIMEOUT_SECONDS)
+
+    def stop(self) -> None:
+        """End the thread after the queued records."""
+        for name in LOGGERS:
+            # Replace the list, because another thread may be iterating over it.
+            logger = logging.getLogger(name)
+            logger.filters = [one for one in logger.filters if one != self._divert]
+        self._is_stopped = True
+        self._calls.put(None)
 
     def _divert(self, record: logging.LogRecord) -> bool:
         if not self._concurrency.is_loop():
@@ -61,8 +71,9 @@ class LogThread:
         return False
 
     def _work(self) -> None:
-        while True:
-            self._calls.get()()
+        while (call := self._calls.get()) is not None:
+            call()
+            del call  # Release the record now, instead of keeping it until the next one.
 
 
 def _handle(record: logging.LogRecord) -> None:
