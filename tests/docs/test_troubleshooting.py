@@ -12,7 +12,7 @@ import socket
 import subprocess
 import sys
 import time
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 
 import pytest
@@ -21,6 +21,7 @@ import trio
 import ztransport as zt
 import ztransport.sync
 from tests.support import roles, tree
+from tests.support.balancer import balancer
 from tests.support.tls import config
 from tests.support.waiting import HANG_SECONDS, block_until, until
 from ztransport import certs
@@ -145,6 +146,47 @@ async def member_alone(seen):
     with closed_port() as seed:
         async with server() as shop, open_cluster(shop, seeds=[seed], sealing="none"):
             await seen.logged("no other member")
+    async with (
+        server() as shop,
+        balancer(lambda: shop.address) as seed,
+        open_cluster(shop, seeds=[seed], sealing="none"),
+    ):
+        await seen.logged("leads back")
+
+
+@asynccontextmanager
+async def member(name, *seeds, **settings):
+    quick = zt.ClusterSettings(probe_interval_ms=100, probe_timeout_ms=40)
+    async with (
+        node(name, roles.LOOPBACK, **settings) as own,
+        open_cluster(own, seeds=seeds, sealing="none", settings=quick, leave_timeout=0),
+    ):
+        yield own
+
+
+@section("A member's address is wrong", SLOW)
+async def wrong_address(seen):
+    async with (
+        member("web") as web,
+        node("bank", roles.LOOPBACK) as bank,
+        member("shop", web.address, advertise=bank.address),
+    ):
+        await seen.logged("answers there")
+    with closed_port() as nowhere:
+        async with member("web") as web, member("shop", web.address, advertise=nowhere):
+            await seen.logged("is already open")
+    async with member("shop", "255.255.255.255:9000"):  # The kernel sends nothing there.
+        await seen.logged("is not on loopback")
+
+
+@section("UDP does not reach a member", SLOW)
+async def no_udp(seen):
+    async with (
+        member("web") as web,
+        balancer(lambda: shop.address) as published,
+        member("shop", web.address, advertise=published) as shop,
+    ):
+        await seen.logged(f"shop at {published} answers only")
 
 
 def leaf(authority, name="127.0.0.1", **choices):

@@ -155,7 +155,12 @@ async def _wait_for_convergence(cluster: Cluster, observer: Observer) -> None:
         places = " or ".join(observer.seeds)
         text = f"no member has answered at {places}: check the address, --cluster, the key"
         options = "--key-epoch, --protocol, --transport and --listen"
-        raise zt.ConnectFailed(f"{text}, {options}; members ignore a mismatch")
+        text = f"{text}, {options}; members ignore a mismatch"
+        if observer.transport == "tcp" and observer.tls is not None:
+            text += (
+                "; with node_identities they refuse an observer's random id: use --transport udp"
+            )
+        raise zt.ConnectFailed(text)
 
 
 async def _show_changes(cluster: Cluster, show: Callable[[str], None]) -> None:

@@ -19,6 +19,32 @@ EVENTS: Final = {
 }
 """The level and text for each kind of event that is logged and counted."""
 
+WARNINGS: Final = {
+    "name_omitted": (
+        "%s cannot advertise the name %s of its new certificate, so other members may be unable to "
+        "verify it: shorten its properties, which share 768 bytes with that name"
+    ),
+    "remote_seed": (
+        "%s: its seed %s is not on loopback, but it advertises the loopback address %s, which "
+        "other hosts cannot reach: listen on and advertise an address that they can dial"
+    ),
+    "other_node": (
+        "%s: member %s advertises %s, but node %s answers there, and gets the calls to that "
+        "address: correct the member's advertise, and restart it"
+    ),
+    "unreachable": (
+        "%s: member %s answers only over a connection that is already open, and calls to its "
+        "advertised address %s fail: %s; correct its advertise and restart it, or let TCP and UDP "
+        "reach that address"
+    ),
+    "udp_lost": (
+        "%s: member %s at %s answers only over TCP, so a blocked event loop can get either member "
+        "declared failed: let UDP pass both ways between that address and this member's, %s, "
+        'correct the latter if it is wrong, or set transport="tcp" to accept this'
+    ),
+}
+"""The text for each kind of warning that the engine reports."""
+
 MISMATCH: Final = (
     "%s: the key rotation to epoch %d is blocked, and the old key stays: the new key differs from "
     "that of %s; call rotate_key with the right key on each member that has a wrong one"
@@ -50,6 +76,11 @@ class Report:
         if (log := self._node._log) is not None:
             with suppress(Exception):  # Log handlers are application code, and may raise.
                 log.membership(level, parts)
+
+    def warn(self, kind: str, values: list[str], own_address: str) -> None:
+        """Log one of `WARNINGS`. The engine limits their rate."""
+        own = [own_address] if kind == "udp_lost" else []
+        self.log(logging.WARNING, WARNINGS[kind], *values, *own)
 
     def event(self, event: MemberEvent) -> None:
         """Report a change of another member. An observer's is only logged, and is no warning."""

@@ -85,5 +85,7 @@ pub mod zeebe;
 
 pub use error::{Drop, Misuse};
 pub use limits::Settings;
-pub use swim::{Event, EventKind, Identity, Node, Rotation, Statistics, Transmit, Via};
+pub use swim::{
+    Dialled, Event, EventKind, Identity, NetworkFault, Node, Rotation, Statistics, Transmit, Via,
+};
 pub use time::Time;

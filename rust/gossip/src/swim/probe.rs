@@ -110,6 +110,7 @@ impl Node {
             self.prober.next = now.after_nanos(self.health.stretch(interval));
             self.tick_rotation(now);
             self.begin_probe(now);
+            self.tick_reachability();
         } else {
             self.probe_indirectly(now);
         }
@@ -231,6 +232,7 @@ impl Node {
             }
             None => self.relay_ack(seq),
         }
+        self.note_ack(origin);
         self.compare_digest(origin, digest);
     }
 

@@ -8,6 +8,7 @@ mod hostile;
 mod join_leave;
 mod kryo;
 mod model;
+mod reachability;
 mod refutation;
 mod rotation;
 mod sealing;

@@ -8,7 +8,7 @@ use ztransport_gossip::member::{Profile, REACH_DATAGRAM, REACH_STREAM, Record, T
 use ztransport_gossip::random::{Random, mix};
 use ztransport_gossip::seal::{Label, Sealing};
 use ztransport_gossip::wire::{Address, State};
-use ztransport_gossip::{Identity, Node, Settings, Time, Transmit, Via};
+use ztransport_gossip::{Dialled, Identity, Node, Settings, Time, Transmit, Via};
 
 use super::network::{Network, happens};
 use super::node::{CLUSTER, Observation, Protection, SimulatedNode, address, node_at};
@@ -235,6 +235,7 @@ impl World {
             }
             Scheduled::Timer { index } => {
                 self.fire_timer(index);
+                self.answer_dial(index);
                 index
             }
         };
@@ -248,6 +249,14 @@ impl World {
             );
         }
         Some(index)
+    }
+
+    /// Answers a check of a member's address. In a simulation, every address is right.
+    fn answer_dial(&mut self, index: u32) {
+        let member = &mut self.nodes[index as usize].member;
+        if let Some(dialled) = member.poll_dial() {
+            member.handle_dialled(dialled.sid, Some(Dialled::Node(dialled.name.to_string())));
+        }
     }
 
     fn arrive(&mut self, to: u32, from: u32, via: Via, mut bytes: Vec<u8>) {

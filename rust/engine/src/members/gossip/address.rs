@@ -41,6 +41,11 @@ impl OwnAddress {
         Ok(OwnAddress { bound, advertised })
     }
 
+    /// Whether the advertised address leads to this member only from its own host.
+    pub(crate) fn is_loopback(&self) -> bool {
+        self.advertised.ip().to_canonical().is_loopback()
+    }
+
     /// Whether `address` is known to lead to this member.
     pub(crate) fn is(&self, address: SocketAddr) -> bool {
         let is_local = self.bound.ip().is_unspecified()

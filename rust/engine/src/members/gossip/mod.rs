@@ -13,6 +13,7 @@ mod loop_lag;
 mod names;
 mod notifier;
 mod queues;
+mod seed_redials;
 mod settings;
 mod status;
 mod thread;

@@ -74,6 +74,15 @@ impl Seed {
         (is_first || !others.is_empty()).then(|| others.into_iter().map(to_wire).collect())
     }
 
+    /// Returns an address of the seeds that is not a loopback address.
+    pub(crate) fn remote(seeds: &[Seed]) -> Option<SocketAddr> {
+        let mut addresses = seeds.iter().flat_map(Seed::addresses);
+        addresses.find(|address| {
+            let ip = address.ip().to_canonical();
+            !ip.is_loopback() && !ip.is_unspecified()
+        })
+    }
+
     fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.addresses.iter().flatten().copied()
     }

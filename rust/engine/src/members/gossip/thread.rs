@@ -243,6 +243,8 @@ impl GossipLoop {
         let has_joined = self.driver.node.is_joined() && !to_loop.held && !to_loop.joined;
         to_loop.joined |= has_joined;
         let mut has_changed = changed || has_joined || converged != self.converged;
+        has_changed |= self.push_check(&mut to_loop);
+        should_notify |= to_loop.dial.is_some();
         to_loop.resolve |= resolve;
         let dropped = to_loop.streams_dropped;
         drop(to_loop);
@@ -256,6 +258,17 @@ impl GossipLoop {
         if should_notify || has_changed {
             self.shared.loop_notifier.notify();
         }
+    }
+
+    /// Hands over what the check of a member's reachability needs or has found. Returns whether it
+    /// has found a fault.
+    fn push_check(&mut self, to_loop: &mut ToLoop) -> bool {
+        to_loop.dial = self.driver.poll_dial().or(to_loop.dial);
+        let Some(fault) = self.driver.node.poll_network_fault() else {
+            return false;
+        };
+        to_loop.network_fault = Some(fault);
+        true
     }
 
     fn push_changes(&mut self, to_loop: &mut ToLoop) -> bool {
