@@ -24,8 +24,8 @@ LABELS = {st.SERVER_CPU: "server CPU time", st.P50: "median latency", st.THROUGH
 REMARK = "A saturated or overloaded variant has no point."
 SPREAD = 0.02
 """The variants of one size stand side by side, this share of the axis apart in all."""
-LABEL_SHARE = 0.17
-"""The share of the axis that a size's label needs."""
+CHARACTER_SHARE = 0.024
+"""The share of the axis that one character of a size's label needs."""
 
 
 def chart(sizes: Sweeps, metric: str) -> Figure | None:
@@ -96,7 +96,9 @@ def _size_axis(panel: Axes, scenes: Mapping[int, Scene], metric: str) -> None:
 
 def _spaced(sizes: list[int]) -> Iterator[int]:
     """Yield the sizes whose labels do not overlap, from the largest."""
-    factor, limit = (sizes[-1] / sizes[0]) ** LABEL_SHARE, float(sizes[-1])
+    characters = max(len(_size_tables.span([size])) for size in sizes)
+    factor = (sizes[-1] / sizes[0]) ** (CHARACTER_SHARE * characters)
+    limit = float(sizes[-1])
     for size in reversed(sizes):
         if size <= limit:
             yield size
