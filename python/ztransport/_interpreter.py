@@ -29,7 +29,7 @@ def _is_main() -> bool:
     return bool(interpreters.get_current() == interpreters.get_main())
 
 
-if not claim_interpreter():
+if claim_interpreter() is False:  # The manual is built with a stub, which returns None.
     raise ImportError(SECOND_INTERPRETER)
 
 IS_SUBINTERPRETER: Final = not _is_main()
