@@ -84,6 +84,7 @@ _packages = [
     *sys.stdlib_module_names,
     "cryptography",
     "grpc",
+    "matplotlib",
     "opentelemetry",
     "prometheus_client",
     "trio",
