@@ -1,4 +1,4 @@
-"""The setting that turns off task reuse and all use of Trio's internals."""
+"""The setting that turns off task reuse and all use of the event loops' internals."""
 
 from __future__ import annotations
 
