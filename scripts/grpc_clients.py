@@ -1,7 +1,7 @@
 """Build the third-party programs that the gRPC and edge tests run.
 
 These are clients of the guide's server, Zeebe's clients, h2spec, upstream servers, identity
-providers, an LDAP directory, and a verifier of the audit log that uses Go's signed-log packages.
+providers, an LDAP directory, Traefik, and a verifier of the audit log that uses Go's packages.
 
 Each gets a subfolder of the folder given. If its toolchain is not installed, a file "missing" there
 gives the reason, and its tests are skipped. A toolchain that fails is an error.
@@ -38,6 +38,7 @@ KEYCLOAK = "org.keycloak:keycloak-quarkus-dist:26.7.3:zip"
 GRPC_GO = "google.golang.org/grpc@v1.86.0"
 H2SPEC = "github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible"
 GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3"
+TRAEFIK = "traefik=3.7"
 GO_MOD = "golang.org/x/mod@v0.27.0"
 ZBCTL = "github.com/camunda/zeebe/clients/go/v8/cmd/zbctl@v8.3.0"
 
@@ -186,6 +187,11 @@ def debian(packages: tuple[str, ...], folder: Path) -> None:
     run(folder, ROOT / "scripts/unpack_debian.sh", folder, *packages)
 
 
+def traefik(folder: Path) -> None:
+    """Install conda-forge's Traefik, which Debian lacks."""
+    run(folder, "micromamba", "create", "--yes", "-c", "conda-forge", "-p", folder / "env", TRAEFIK)
+
+
 BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
     "go": ("go", go, (PAGE, OWN)),
     "java": ("mvn", java, (PAGE, OWN)),
@@ -202,6 +208,7 @@ BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
     "slapd": ("apt-get", partial(debian, DIRECTORY_PACKAGES), ()),
     "etcd": ("apt-get", partial(debian, ETCD_PACKAGES), ()),
     "h2load": ("apt-get", partial(debian, H2LOAD_PACKAGES), ()),
+    "traefik": ("micromamba", traefik, ()),
     "gateway": ("mvn", gateway, ()),
     "keycloak": ("mvn", keycloak, ()),
     "grpc-java": ("mvn", maven, (EDGE / "java_upstream",)),
