@@ -1,5 +1,6 @@
 """The edge logs the refusals that only its operator can prevent, and warns of nothing else."""
 
+import base64
 import re
 import time
 from contextlib import asynccontextmanager
@@ -110,6 +111,48 @@ async def test_the_first_certificate_of_traefiks_header_names_the_caller(upstrea
         assert await status(client, (TRAEFIK, chain)) == Code.OK
         assert await status(client, (TRAEFIK, f",{chain}")) == Code.UNAVAILABLE
     assert [dict(metadata)["caller"] for _, metadata in upstream.calls] == ["worker.example"]
+
+
+async def test_traefiks_header_is_refused_if_it_arrives_twice(upstream):
+    headers = [(TRAEFIK, chain_of(name)) for name in ("admin.example", "worker.example")]
+    async with behind_proxy(upstream, TRAEFIK) as client:
+        assert await status(client, *headers) == Code.UNAVAILABLE
+    assert not upstream.calls
+
+
+def changed_leaf(old, new):
+    der = base64.b64decode(chain_of("worker.example").partition(",")[0])
+    assert old in der
+    return base64.b64encode(der.replace(old, new, 1)).decode()
+
+
+SAN = b"\x06\x03\x55\x1d\x11"  # The object identifier of subject alternative names.
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x07"),
+        (b"\x06\x03\x55\x1d\x25", SAN),
+        (b"\x82\x0eworker.example", b"\xa3\x0e\x04\x0cworker.examp"),
+    ],
+    ids=["version", "repeated extension", "X.400 name"],
+)
+async def test_an_unreadable_forwarded_certificate_is_refused_in_one_line(
+    upstream, old, new, caplog
+):
+    async with behind_proxy(upstream, TRAEFIK) as client:
+        assert await status(client, (TRAEFIK, changed_leaf(old, new))) == Code.UNAVAILABLE
+    assert "no certificate that can be read" in logged(caplog)[0]
+    assert "Traceback" not in caplog.text
+
+
+async def test_a_certificate_with_only_a_common_name_is_logged_once(upstream, caplog):
+    header = TRAEFIK, changed_leaf(SAN, b"\x06\x03\x55\x1d\x7f")
+    async with behind_proxy(upstream, TRAEFIK) as client:
+        for _ in range(3):
+            await status(client, header)
+    assert caplog.text.count("the common name is not read") == 1
 
 
 async def test_a_list_in_any_other_header_is_refused_and_logged(upstream, caplog):

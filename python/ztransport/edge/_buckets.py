@@ -35,3 +35,19 @@ class Buckets:
         """Undo `take`."""
         if key in self._full_at:
             self._full_at[key] -= tokens * self._interval
+
+
+class LogLimit:
+    """Allows a log line for each key once in ``interval`` seconds, and ``keys_max`` keys in all."""
+
+    def __init__(self, interval: float, keys_max: int) -> None:
+        self._each = Buckets(1, interval, 2 * keys_max)
+        self._together = Buckets(keys_max, interval / keys_max, 1)
+
+    def admits(self, key: Hashable, now: float) -> bool:
+        """Count a line, unless it would exceed a limit."""
+        if not (self._each.has(key, 1, now) and self._together.has(None, 1, now)):
+            return False
+        self._each.take(key, 1, now)
+        self._together.take(None, 1, now)
+        return True

@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from ztransport.edge._buckets import Buckets
+from ztransport.edge._buckets import LogLimit
 
 ISSUER_LENGTH_MAX: Final = 160
 """Length to which an issuer is cut in messages: it is unverified, and the client chooses it."""
@@ -26,17 +26,13 @@ class ForeignTokens:
     """Names the issuers of refused tokens, in errors and in a rate-limited log."""
 
     def __init__(self) -> None:
-        self._each = Buckets(1, LOG_SECONDS, 2 * ISSUERS_MAX)
-        self._together = Buckets(ISSUERS_MAX, LOG_SECONDS / ISSUERS_MAX, 1)
+        self._limit = LogLimit(LOG_SECONDS, ISSUERS_MAX)
 
     def explain(self, authorization: bytes, accepted: str) -> str:
         """Log the issuer of a refused JWT, and return a clause that names it; else ``""``."""
         if not (issuer := _issuer(authorization)):
             return ""
-        now = trio.current_time()
-        if self._each.has(issuer, 1, now) and self._together.has(None, 1, now):
-            self._each.take(issuer, 1, now)
-            self._together.take(None, 1, now)
+        if self._limit.admits(issuer, trio.current_time()):
             _logger.warning(
                 "refused a token of the issuer %s; accepted here: %s. A token's iss must equal an "
                 "--issuer, so fetch it under that host name; edges that issue tokens must share "

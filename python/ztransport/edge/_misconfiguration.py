@@ -7,11 +7,15 @@ from __future__ import annotations
 
 import logging
 import math
-from typing import Final
+import shlex
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from ztransport._errors import Error
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 LOG_SECONDS: Final = 60.0
 """Minimum interval between two warnings with the same remedy."""
@@ -25,6 +29,11 @@ def needing(remedy: str, error: Error) -> Error:
     """Mark a refusal for the log. `remedy` must be a constant, as each has its own rate limit."""
     error._operator_remedy = remedy
     return error
+
+
+def with_another(flag: str, present: Iterable[str], new: str) -> str:
+    """Spell out the options that add to a list. The new one alone would replace the list."""
+    return " ".join(f"{flag} {shlex.quote(value)}" for value in (*present, new))
 
 
 class MisconfigurationLog:

@@ -215,7 +215,9 @@ impl Error {
 impl ErrorKind {
     fn remedy(&self) -> &'static str {
         match self {
-            ErrorKind::UntrustedIssuer => "add the issuing CA to the verifier's trust",
+            ErrorKind::UntrustedIssuer => {
+                "add the issuing CA to the verifier's trust, and keep its entries (by default, chain)"
+            }
             ErrorKind::CertificateExpired => "renew it or correct the clock",
             ErrorKind::CertificateNotYetValid => "correct the clock or wait",
             ErrorKind::NameMismatch => {
@@ -244,7 +246,8 @@ impl ErrorKind {
             }
             ErrorKind::NothingShared => {
                 "add what the peer offers to groups (such as SECP384R1) or cipher_suites, \
-                 or use a certificate with an ECDSA P-256 key"
+                 and keep their entries (by default, X25519MLKEM768, X25519 and secp256r1, and all \
+                 three suites), or use a certificate with an ECDSA P-256 key"
             }
             ErrorKind::HandshakeTimeout => "check the network, or raise the handshake timeout",
             ErrorKind::Truncated => "treat what was received as incomplete",

@@ -46,8 +46,9 @@ _logger = logging.getLogger("ztransport.edge")
 class Upstreams:
     """The upstream servers. Each address that a configured name resolves to is one replica."""
 
-    def __init__(self, pool: Pool, names: Names) -> None:
+    def __init__(self, pool: Pool, names: Names, tls: zt.TLSConfig | None) -> None:
         self.pool, self._names = pool, names
+        self._tls = tls
         self.load = StreamLoad()
 
     def answered(self, call: Call) -> None:
@@ -65,7 +66,7 @@ class Upstreams:
             return {name: f"upstream {name} {reason}"}
         found = {}
         for address in addresses.keys() & self.pool.replicas.keys():
-            problem = problem_of(self.pool.replicas[address], has_tls=self.pool.node._dials_tls)
+            problem = problem_of(self.pool.replicas[address], self._tls)
             found[address] = problem and f"upstream {_label(name, address)} {problem}"
         return found
 
@@ -164,7 +165,7 @@ async def open_upstreams(
             await first_dials(pool, names, START_SECONDS)
             _check_settings(pool)
             async with serving.tasks() as tasks:
-                tasks.start_soon((upstreams := Upstreams(pool, names)).watch)
+                tasks.start_soon((upstreams := Upstreams(pool, names, tls)).watch)
                 yield upstreams
                 tasks.cancel_scope.cancel()
         finally:
