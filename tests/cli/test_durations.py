@@ -1,0 +1,23 @@
+"""The servers and the benchmark read a time with several units, as Go's programs write it."""
+
+import pytest
+
+from ztransport.cli._values import SECONDS
+from ztransport_bench import BenchError
+from ztransport_bench.plan import quantities
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("1m30s", 90), ("1min30s", 90), ("1h0m0s", 3_600), ("2m0.5s", 120.5), ("1s500ms", 1.5)],
+)
+def test_the_parts_of_a_time_add_up(text, seconds):
+    assert SECONDS.parse(text) == quantities.seconds("--duration", text) == seconds
+
+
+@pytest.mark.parametrize("text", ["1m30", "30s1m", "1m1m", "1m..s"])
+def test_an_ambiguous_time_is_refused(text):
+    with pytest.raises(ValueError, match="must be a number of seconds"):
+        SECONDS.parse(text)
+    with pytest.raises(BenchError, match="must be a number of seconds"):
+        quantities.seconds("--duration", text)
