@@ -206,7 +206,9 @@ class Server(Role):
 def check(server: Server, folder: Path) -> None:
     """Check that a real call succeeds, because h2load sees only the HTTP status."""
     credentials = grpc.ssl_channel_credentials((folder / "ca.pem").read_bytes())
-    with grpc.secure_channel(server.address, credentials) as channel:
+    with grpc.secure_channel(
+        server.address, credentials, [("grpc.enable_http_proxy", 0)]
+    ) as channel:
         call: Any = channel.unary_unary(f"/{METHOD}")
         headers = (("authorization", (folder / "authorization").read_text()),)
         assert call(b"x", timeout=10, metadata=headers) == b"x"

@@ -100,7 +100,9 @@ async def upload_round_trips(port: int) -> float:
     """Count the round trips that a connection's first upload takes, through a delaying relay."""
     message = BytesValue(value=bytes(UPLOAD_BYTES)).SerializeToString()
     with TcpRelay(("127.0.0.1", port), delay_s=ROUND_TRIP_SECONDS / 2) as relay:
-        async with grpc.aio.insecure_channel(relay.address) as channel:
+        async with grpc.aio.insecure_channel(
+            relay.address, [("grpc.enable_http_proxy", 0)]
+        ) as channel:
             drop: Any = channel.unary_unary(f"/{SERVICE}/Drop")
             await drop(b"")
             began = time.monotonic()
