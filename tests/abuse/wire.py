@@ -25,8 +25,6 @@ SKIPPABLE_MIN = 0x80
 
 LAST, METADATA, CONTINUED = 1, 2, 4
 
-FAULT_PROTOCOL, FAULT_LIMIT = 7, 10
-
 
 @dataclass(frozen=True, slots=True)
 class Frame:
