@@ -139,6 +139,7 @@ def _disturbance(summary: Summary) -> Iterator[str]:
     elif coverage._machine(summary) == coverage._BUSY:
         share = words.percent(summary.disturbed / summary.windows)
         yield f"Other load disturbed {share} of the windows."
+    yield from conditions._of_speed(summary)
 
 
 def _load(sweep: Sweep, unit: str) -> Iterator[str]:

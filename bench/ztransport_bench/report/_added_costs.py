@@ -66,8 +66,11 @@ def is_noise(scene: Scene | None, variant: str, metric: str) -> bool:
 
 def cell(scene: Scene, variant: str, metric: str) -> str:
     """Format a summary's cell: the `figure`, or only its range if that is wide."""
-    if (more := of(scene, variant, metric)) and is_noise(scene, variant, metric):
+    more, comparison = of(scene, variant, metric), paired(scene, variant, st.PLAIN, metric)
+    if more and comparison and comparison._is_noise:
         return span(more)
+    if more and comparison and comparison._cost not in UNCLEAR:
+        return amount(more, "+")  # ± must not make a clear cost look like none.
     return figure(scene, variant, metric)
 
 

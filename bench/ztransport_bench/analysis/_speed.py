@@ -1,0 +1,26 @@
+"""Measures how much the machine's speed varied, which no counter of the kernel shows."""
+
+from __future__ import annotations
+
+from statistics import quantiles
+from typing import TYPE_CHECKING
+
+from ztransport_bench.analysis import validity
+from ztransport_bench.plan.variants import REFERENCE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from ztransport_bench.analysis.record import Record
+
+WINDOWS_MIN = 6
+
+
+def swing(windows: Iterable[Record]) -> float:
+    """Divide the reference's 90th percentile of throughput by its 10th; 1 if too few are known."""
+    closed = (one for one in windows if (one["variant"], one["load"]) == (REFERENCE.name, "closed"))
+    rates = [one["count"] / one["seconds"] for one in closed if validity.counts(one, rough=False)]
+    if len(rates) < WINDOWS_MIN:
+        return 1.0
+    deciles: list[float] = quantiles(rates, n=10, method="inclusive")
+    return deciles[-1] / deciles[0]

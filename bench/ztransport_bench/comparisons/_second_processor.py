@@ -1,0 +1,42 @@
+"""The results page's section that sets a default run on another processor beside the main one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.sweep import main_sweep
+from ztransport_bench.comparisons import _results
+from ztransport_bench.report import conditions, markdown, words
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+PREFIX = "second-processor"
+"""Such a record looks like the main one, so its folder's name must begin with this."""
+
+
+def main_record(record: Path) -> Path:
+    """Return the published default run, which is one folder further up."""
+    found = list(record.parent.parent.glob("brief-*"))
+    if len(found) != 1:
+        raise SystemExit(f"{record} needs one default run to stand beside: put it in extra")
+    return found[0]
+
+
+def paragraphs(first: st.Summary, second: st.Summary) -> list[str]:
+    """Return the table of both runs' CPU times and throughputs, and its caption."""
+    sweeps = {"A": main_sweep(first), "B": main_sweep(second)}
+    names = [name for name in sweeps["A"].columns if name != st.MTLS]
+    columns = {"Variant": [words.way(name) for name in names]}
+    for letter, sweep in sweeps.items():
+        if scene := sweep.stated:
+            title = f"{letter}: {_results._at_load('server CPU', scene)}, µs"
+            columns[title] = [_results._added(scene, name, st.SERVER_CPU) for name in names]
+    for letter, sweep in sweeps.items():
+        if scene := sweep.closed:
+            title = f"{letter}: {_results._at_load('throughput', scene)}"
+            columns[title] = [_results._throughput(scene, name) for name in names]
+    table = markdown._table(list(columns), list(zip(*columns.values(), strict=True)), (0,))
+    other = conditions.processor(second.manifest["environment"])
+    return [table, f"A is the run above, and B ran on one {other}. {_results.origin(second)}"]
