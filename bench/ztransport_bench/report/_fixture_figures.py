@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import asdict
 from typing import Any
 
-from ztransport_bench.analysis import _missed, _trials
 from ztransport_bench.analysis.decision import Decision
-from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.analysis.statistics import Costs, Scene
 
 
 def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
@@ -47,25 +45,6 @@ def of_capacity(decision: Decision, variant: str) -> dict[str, Any]:
     if (trials := decision._evidence.trials.get(variant)) and (capacity or trials.sustained):
         figures["sustained_rate"] = trials.sustained_rate
     return figures
-
-
-def judged_p99_us(summary: Summary, decision: Decision, costs: Costs, rate: float) -> float:
-    """Return the tightest budget that `--check` would pass for these results at their rate.
-
-    That is 0 if no sustained load has completed a message.
-    """
-    evidence = decision._evidence
-    if _trials.breakage(summary, costs.variant, rate):
-        return math.inf
-    trials = evidence.trials.get(costs.variant)
-    own = (
-        [one for one in (*trials.short, *trials.sustained) if one.costs is costs] if trials else []
-    )
-    if evidence.sweep._rejected_max is not None and any(trial.rejection for trial in own):
-        return math.inf
-    if not (costs.overall and costs.unbroken and costs.unbroken.p99_us):
-        return 0.0
-    return _missed.p99_us(costs.overall._windows, costs.unbroken._windows, costs.unbroken.p99_us)
 
 
 def _additions(costs: Costs) -> dict[str, Any]:
