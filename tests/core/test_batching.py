@@ -75,6 +75,19 @@ async def test_tasks_share_a_callback_except_while_the_loop_is_debugged_or_wrapp
         assert await callbacks_behind_the_third(peer) < 20
 
 
+@both_loops
+@pytest.mark.skipif(not batching.IS_TESTED, reason="this Python keeps real futures")
+async def test_lone_callers_get_real_futures_until_a_burst_comes(backend):
+    asyncio.get_running_loop().set_debug(False)
+    async with pair(backend) as (server, peer):
+        server.handle("echo", echo)
+        server.handle("hold", holding(50))
+        for _ in range(20):
+            await peer.request("echo", b"")
+        assert await callbacks_behind_the_third(peer) >= 47
+        assert await callbacks_behind_the_third(peer) < 20
+
+
 class Burst:
     """A seeded burst of replies and messages, and the order of the client's callbacks and tasks."""
 
