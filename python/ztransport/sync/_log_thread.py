@@ -56,9 +56,8 @@ class LogThread:
 
     def stop(self) -> None:
         """End the thread after the queued records."""
-        for name in LOGGERS:
+        for logger in map(logging.getLogger, LOGGERS):
             # Replace the list, because another thread may be iterating over it.
-            logger = logging.getLogger(name)
             logger.filters = [one for one in logger.filters if one != self._divert]
         self._is_stopped = True
         self._calls.put(None)
