@@ -33,6 +33,6 @@ def generation(environment: Record) -> Iterator[str]:
     if "model_number" in facts:
         yield f"model {facts['model_number']}"
     if size := re.fullmatch(r"([0-9]{1,9})K", str(facts.get("L2 Unified"))):
-        yield f"{int(size[1]) / 1024:g} MiB L2"
+        yield f"{int(size[1]) / 1024:g}MiB L2"
     if "vaes" in facts.get("cpu_flags", ()):
         yield "VAES"

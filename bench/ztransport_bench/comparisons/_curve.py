@@ -8,11 +8,7 @@ from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.comparisons import _results
 from ztransport_bench.report import _size_tables, markdown
 
-METRICS = {
-    st.SERVER_CPU: "Server CPU, µs",
-    st.P50: "Median latency, µs",
-    st.THROUGHPUT: "Throughput",
-}
+METRICS = {st.SERVER_CPU: "Server CPU, µs", st.THROUGHPUT: "Throughput"}
 
 
 def scenes(sizes: Sweeps) -> list[Scene]:

@@ -38,7 +38,6 @@ from ztransport_bench.report._added_costs import UNCLEAR
 EFFECTS = {SATURATED: "fills the servers' core with", OVERLOADED: "is too high for"}
 QUESTIONS = {
     "handler": (CLUSTER_JSON, "request", _answers.handler),
-    "large": (CLUSTER_LARGE, "request", _answers.large),
     "publishing": (CLUSTER_PUBLISH, "message", _answers.publishing),
     "connections": (_workload_tables.CONNECT, "connection", _answers.connections),
 }
