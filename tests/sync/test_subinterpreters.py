@@ -73,6 +73,22 @@ def test_a_lone_application_can_open_and_close_nodes_and_end():
     assert serve(SHOP + CLOSES) == ["rejected", "closed"] * 2
 
 
+LATE_STARTERS = """
+import threading, time
+
+def start(self, start=threading.Thread.start):
+    start(self)
+    if self.name == "ztransport-resolver":
+        time.sleep(1)
+
+threading.Thread.start = start
+"""
+
+
+def test_a_lone_application_waits_for_a_thread_that_has_started_another():
+    assert serve(LATE_STARTERS + SHOP + CLOSES) == ["rejected", "closed"] * 2
+
+
 @pytest.mark.skipif(sys.version_info < (3, 13), reason="`destroy` refuses while threads run")
 def test_a_lone_application_can_end_with_an_open_node():
     assert serve(SHOP + "kept = open_shop()") == ["rejected"]
