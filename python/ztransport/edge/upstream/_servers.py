@@ -46,7 +46,7 @@ _logger = logging.getLogger("ztransport.edge")
 class Upstreams:
     """The upstream servers. Each address that a configured name resolves to is one replica."""
 
-    def __init__(self, pool: Pool, names: Names, tls: zt.TLSConfig | None) -> None:
+    def __init__(self, pool: Pool, names: Names, tls: zt.TLSConfig | None = None) -> None:
         self.pool, self._names = pool, names
         self._tls = tls
         self.load = StreamLoad()
