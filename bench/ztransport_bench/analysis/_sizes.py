@@ -4,22 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ztransport_bench.analysis import _reasons
 from ztransport_bench.analysis._reasons import Reason
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.analysis.sweep import Sweep, main_sweep
 
-if TYPE_CHECKING:
-    from ztransport_bench.analysis.decision import Decision
-
 Sweeps = Mapping[int, Sweep]
 """Each size's results, by its bytes in ascending order."""
 
 
-class Common(NamedTuple):
-    """The fields of a `Decision` for all sizes together."""
+class Verdicts(NamedTuple):
+    """The fields of a `Decision` that judge the variants."""
 
     recommended: tuple[str, ...]
     ruled_out: dict[str, Reason]
@@ -49,7 +46,7 @@ def sweeps(summary: Summary) -> Sweeps:
     return {size: main_sweep(part) for size, part in parts(summary).items()}
 
 
-def common(decisions: Sequence[Decision]) -> Common:
+def common(decisions: Sequence[Verdicts]) -> Verdicts:
     """Recommend only what every size does. A variant that fails at one size is ruled out."""
     names = (name for one in decisions for name in (*one.recommended, *one.ruled_out))
     unsure = {name: why for one in reversed(decisions) for name, why in one.inconclusive.items()}
@@ -63,8 +60,8 @@ def common(decisions: Sequence[Decision]) -> Common:
             ruled_out[name] = (failures or losses)[0]
         else:
             inconclusive[name] = unsure.get(name, Reason(_reasons.BY_SIZE))
-    return Common(tuple(best), ruled_out, inconclusive)
+    return Verdicts(tuple(best), ruled_out, inconclusive)
 
 
-def _agree(decisions: Sequence[Decision]) -> bool:
+def _agree(decisions: Sequence[Verdicts]) -> bool:
     return bool(set(decisions[0].recommended).intersection(*(one.recommended for one in decisions)))
