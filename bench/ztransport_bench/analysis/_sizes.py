@@ -19,8 +19,8 @@ class Verdicts(NamedTuple):
     """The fields of a `Decision` that judge the variants."""
 
     recommended: tuple[str, ...]
-    ruled_out: dict[str, Reason]
-    inconclusive: dict[str, Reason]
+    ruled_out: Mapping[str, Reason]
+    inconclusive: Mapping[str, Reason]
 
 
 def parts(summary: Summary) -> dict[int, Summary]:
