@@ -112,6 +112,18 @@ def test_a_loss_that_only_the_correction_keeps_within_the_threshold_asks_to_meas
     assert (found.regressions, found.faults, len(found.doubts)) == ([], [], doubts)
 
 
+@pytest.mark.parametrize(("noise", "is_unsure"), [(0.0, False), (0.15, True)])
+def test_a_pass_says_if_its_interval_holds_a_loss_beyond_the_threshold(noise, is_unsure):
+    after = run_of(seed=1)
+    for one in after.windows:
+        if one["variant"] == "tls":
+            one["count"] = round(one["count"] * (1 + noise) ** (2 if one["block"] % 2 else -2))
+    found = compare.of(run_of(), after)
+    assert (found.regressions, found.doubts, found.faults) == ([], [], [])
+    assert (found.changes[0].ratio.low < 0.9) == is_unsure
+    assert ("too wide to rule out a loss of 1" in found.verdict) == is_unsure
+
+
 def test_a_barely_significant_loss_counts_alone_but_not_as_one_of_many_figures():
     change = compare.Change("", "tls", "throughput", 100, 85, Estimate(0.85, 0.74, 0.98, 12, 12))
     assert [change.is_confirmed(0.1, among) for among in (1, 36)] == [True, False]

@@ -41,6 +41,8 @@ class Verdict:
     """Why the machine's drift cannot be divided out; None if it can."""
     drift: dict[str, float]
     """The machine's speed in B over that in A, by the reference of each kind of load."""
+    possible_loss: float
+    """The largest loss beyond the threshold that a judged interval holds; 0 if none does."""
 
 
 def judge(
@@ -84,7 +86,8 @@ def judge(
         speeds = (_changes.speed(pair, gauge) for pair in pairs if pair[0].scene.load == load)
         if known := [speed.median for speed in speeds if speed]:
             drift[load] = geometric_mean(known)
-    return Verdict(share, changes, regressions, doubts, faults, obstacle, drift)
+    possible = max((one._possible_loss(share) for one in judged), default=0.0)
+    return Verdict(share, changes, regressions, doubts, faults, obstacle, drift, possible)
 
 
 def changes_of(

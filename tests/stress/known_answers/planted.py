@@ -81,10 +81,9 @@ def _gated(share: float) -> Finding:
         print(f"gated: two runs, with {share:.0%} planted in the second")
         found = compare.of(*(_run((PLAIN,), PLAIN, own) for own in (0.0, share)))
         (change,) = found.changes
-        shown.append(
-            f"{change.ratio.median - 1:+.1%}, before the reference {change.b / change.a - 1:+.1%}"
-        )
-        if not found.doubts:
+        low, high, raw = change.ratio.low - 1, change.ratio.high - 1, change.b / change.a - 1
+        shown.append(f"{low:+.1%} to {high:+.1%}, before the reference {raw:+.1%}")
+        if found.regressions or not (found.doubts or found._possible_loss):
             break
     fails = bool(found.regressions or found.faults)
     what, wanted = f"bench compare with {share:.0%} planted", "fails" if share else "passes"
