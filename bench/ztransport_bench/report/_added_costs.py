@@ -67,7 +67,7 @@ def is_noise(scene: Scene | None, variant: str, metric: str) -> bool:
 def cell(scene: Scene, variant: str, metric: str) -> str:
     """Format a summary's cell: the `figure`, or only its range if that is wide."""
     more, comparison = of(scene, variant, metric), paired(scene, variant, st.PLAIN, metric)
-    if more and comparison and comparison._is_noise:
+    if more and is_noise(scene, variant, metric):
         return span(more)
     if more and comparison and comparison._cost not in UNCLEAR:
         return amount(more, "+")  # ± must not make a clear cost look like none.
