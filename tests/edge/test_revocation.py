@@ -20,7 +20,9 @@ from tests.support.edge_identities import basic, idp, shared_idp, signing_key
 from tests.support.edges import cluster, edge, failing, in_thread
 from tests.support.full_disk import full_disk
 from tests.support.ldap import DOMAIN, slapd
+from tests.support.tls import config
 from tests.support.tokens import encoded, forged, tokens
+from tests.support.upstreams import upstream
 from tests.support.waiting import block_until, until
 from ztransport._formats.files import read_toml
 from ztransport.edge import (
@@ -40,7 +42,7 @@ from ztransport.edge.passwords import Passwords
 from ztransport.edge.token_endpoint import Issuer, keys
 from ztransport.grpc import Status
 
-__all__ = ["folder", "idp", "key", "shared_idp", "slapd"]
+__all__ = ["folder", "idp", "key", "shared_idp", "slapd", "upstream"]
 
 hashed = argon2.PasswordHasher(1, 8, 1).hash
 JOB = (1 << 51) + 7
@@ -163,6 +165,23 @@ async def test_an_expired_certificate_ends_streams_and_calls(authority, monkeypa
         monkeypatch.setattr(authentication, "time", SimpleNamespace(time=lambda: time.time() + 1e8))
         assert (await in_thread(failing, stream)).name == "UNAUTHENTICATED"
         assert "has expired" in (await client.refusal())[1]
+
+
+@pytest.mark.parametrize(("name", "lines"), [("proxy", 1), ("worker", 0)])
+async def test_an_expired_certificate_is_logged_once_if_it_is_a_proxys(
+    upstream, authority, name, lines, monkeypatch, caplog
+):
+    proxies = [Proxy(peers=["proxy"], identity_header="x-identity")]
+    checks = Authentication([Certificates()], proxies=proxies)
+    trust = (authority.certificate_pem,)
+    tls = config(authority.issue("127.0.0.1"), trust=trust, client_auth="required")
+    async with upstreams.edge(upstream.address, tls=tls, authentication=checks) as (opened, _):
+        client = edge_identities.Client(opened.node.address, authority, authority.issue(name))
+        monkeypatch.setattr(authentication, "time", SimpleNamespace(time=lambda: time.time() + 1e8))
+        for _ in range(3):
+            assert "has expired" in (await client.refusal())[1]
+        client.channel.close()
+    assert caplog.text.count("It is the proxy's own") == lines
 
 
 def ldap(slapd):
