@@ -14,7 +14,7 @@ KEYS = json.dumps({"keys": [ECKey.generate_key("P-256").as_dict(private=False)]}
 
 
 @contextmanager
-def serving_keys():
+def serving_keys(host="127.0.0.1"):
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             asked.append(self.path)
@@ -23,7 +23,7 @@ def serving_keys():
             self.wfile.write(KEYS)
 
     asked = []
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+    with HTTPServer((host, 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             yield server.server_port, asked
@@ -33,12 +33,18 @@ def serving_keys():
 
 @pytest.mark.parametrize(
     ("host", "allow_http", "is_proxied"),
-    [("127.0.0.1", False, False), ("localhost", True, False), ("login.invalid", True, True)],
+    [
+        ("127.0.0.1", False, False),
+        ("localhost", True, False),
+        ("127.0.0.2", True, False),
+        ("login.invalid", True, True),
+    ],
 )
 async def test_only_a_remote_provider_is_reached_by_proxy(
     host, allow_http, is_proxied, monkeypatch
 ):
-    with serving_keys() as (proxy, proxied), serving_keys() as (port, direct):
+    address = host if host[0].isdigit() else "127.0.0.1"
+    with serving_keys() as (proxy, proxied), serving_keys(address) as (port, direct):
         monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{proxy}")
         monkeypatch.setenv("no_proxy", "")
         url = f"http://{host}:{port}/keys"

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from joserfc import jwt
-from joserfc.jwk import ECKey
+from joserfc.jwk import ECKey, OKPKey
 
 import ztransport as zt
 from tests.support.audit import folder, key, lines_of, opened
@@ -264,6 +264,14 @@ async def test_an_unusable_key_is_reported_once_with_its_id_and_the_cause(change
     (line,) = caplog.messages
     assert "the key 'odd' is refused" in line
     assert cause in line
+
+
+@pytest.mark.parametrize("curve", ["X25519", "X448"])
+async def test_a_key_that_cannot_sign_gets_no_advice_to_accept_its_algorithm(curve, caplog):
+    with key_server(200) as server:
+        server.keys += [OKPKey.generate_key(curve).as_dict(private=False, kid="agreement")]
+        await Tokens(OWN, "a", jwks_url=server.url).check()
+    assert not caplog.messages
 
 
 @pytest.mark.parametrize(
