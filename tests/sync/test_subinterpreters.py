@@ -79,7 +79,7 @@ import threading, time
 def start(self, start=threading.Thread.start):
     start(self)
     if self.name == "ztransport-resolver":
-        time.sleep(1)
+        time.sleep(0.3)  # Closing waits for at most STOP_TIMEOUT_SECONDS.
 
 threading.Thread.start = start
 """
