@@ -317,7 +317,8 @@ def test_a_label_and_a_title_are_escaped_and_never_parsed_as_markup(run):
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium on PATH")
 @pytest.mark.parametrize(("width", "scheme"), [(390, "light"), (390, "dark"), (820, "light")])
 def test_the_page_is_legible_and_no_table_is_cut_off(text, width, scheme):
-    flags = ["--disable-background-networking", "--disable-component-update"]
+    # Chromium asks for updates despite its flags against that, so it gets no way out.
+    flags = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND"]
     with (
         sync_playwright() as driver,
         driver.chromium.launch(executable_path=CHROMIUM, args=flags) as browser,
