@@ -42,7 +42,7 @@ class Verdict:
     drift: dict[str, float]
     """The machine's speed in B over that in A, by the reference of each kind of load."""
     possible_loss: float
-    """The largest loss beyond the threshold that a judged interval holds; 0 if none does."""
+    """For a pass, the largest loss beyond the threshold that a judged interval holds; else 0."""
 
 
 def judge(
@@ -86,7 +86,8 @@ def judge(
         speeds = (_changes.speed(pair, gauge) for pair in pairs if pair[0].scene.load == load)
         if known := [speed.median for speed in speeds if speed]:
             drift[load] = geometric_mean(known)
-    possible = max((one._possible_loss(share) for one in judged), default=0.0)
+    passed = [] if regressions or faults else judged
+    possible = max((one._possible_loss(share) for one in passed), default=0.0)
     return Verdict(share, changes, regressions, doubts, faults, obstacle, drift, possible)
 
 
