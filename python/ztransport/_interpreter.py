@@ -14,8 +14,9 @@ from ztransport._ztransport import claim_interpreter
 
 SECOND_INTERPRETER: Final = (
     "ztransport works in only one interpreter of a process, and another has already imported it: "
-    "under Apache's mod_wsgi, give each application its own WSGIDaemonProcess, or set "
-    "WSGIApplicationGroup %{GLOBAL}"
+    "under Apache's mod_wsgi, give each application its own WSGIDaemonProcess and "
+    "WSGIProcessGroup, and also set WSGIApplicationGroup %{GLOBAL}. With only the last setting, "
+    "one application may run with another's configuration"
 )
 
 

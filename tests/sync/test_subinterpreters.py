@@ -97,4 +97,5 @@ def test_a_lone_application_can_end_with_an_open_node():
 def test_a_second_application_is_refused_with_the_setting_that_cures_it():
     *_, refusal = serve(SHOP + CLOSES, SECOND)
     assert "only one interpreter" in refusal
+    assert "its own WSGIDaemonProcess and WSGIProcessGroup, and also set" in refusal
     assert "WSGIApplicationGroup %{GLOBAL}" in refusal
