@@ -7,6 +7,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import groupby
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,9 +21,11 @@ from ztransport import certs
 from ztransport_bench import proxies
 from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
+from ztransport_bench.job import Job
 from ztransport_bench.plan import settings, targets
 from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy, nginx
 from ztransport_bench.report import budget, compare
+from ztransport_bench.run.session import TARGET_CALLS
 
 TOOLS, MISSING = proxies.found()
 TOKEN = "s3cret-t0ken"
@@ -119,6 +122,21 @@ def test_the_capacity_option_saturates_zt1_servers_and_errors_name_a_wrong_clust
         r"\nwith [\d,]+ in flight +messages/s +vs a ", str(ztransport_bench.answer(runs))
     )
     assert "Against a, b is inconclusive in throughput" in str(ztransport_bench.answer(runs))
+
+
+def test_a_target_is_judged_at_its_rate_before_it_gets_any_closed_loop(server):
+    calls_before = {}
+
+    def note(line):
+        calls_before.setdefault(line.split()[0], len(server.calls))
+
+    given = SHORT | {"blocks": 2, "p99": "1s", "in_flight": 4, "method": METHOD}
+    job = Job(settings.Settings(target=f"a=grpc://{server.plain}", **given), "run")
+    windows = job.run(note).windows
+    loads = groupby(windows, lambda one: "sustained" if "unbroken" in one else one["load"])
+    assert [load for load, _ in loads] == ["open", "sustained", "closed"]
+    assert {one["block"] for one in windows if one["in_flight"] == 4} == {0, 1}
+    assert calls_before["block"] == TARGET_CALLS
 
 
 def test_no_call_fails_when_the_users_nginx_retires_connections(server, files, monkeypatch):

@@ -92,6 +92,10 @@ class Pacing:
         """Set the time by which the last block must end, in place of the profile's limit."""
         self._end = end
 
+    def postpone(self, seconds: float) -> None:
+        """Move the end, because work that was to follow the blocks has been done among them."""
+        self._end += seconds
+
     def is_out_of_time(self, block: int) -> bool:
         """Whether to give a block up. With `--duration`, a late verdict is better than none."""
         return block >= (BLOCKS_MIN if self._profile.duration_s else 1) and self.allowed_s() < 0
@@ -188,9 +192,9 @@ class Pacing:
         """Estimate the essential rounds. A load that has not run connects like those that have."""
         known = [seconds - self._warm_s[cell] for cell, seconds in self._cold_s.items()]
         extra_s = max(0.0, fmean(known or [0.0]))
-        cells = (one.cell for one in places if not one.round)
-        first_s = sum(self._cold_s.get(cell, self._warm_s[cell] + extra_s) for cell in cells)
-        return first_s + self._warm_essential_s(one for one in places if one.round)
+        cells = {one.cell: self._warm_s[one.cell] for one in places if not one.round}
+        first_s = sum(self._cold_s.get(cell, warm_s + extra_s) for cell, warm_s in cells.items())
+        return first_s - sum(cells.values()) + self._warm_essential_s(places)
 
 
 def _load(place: Place) -> tuple[str, float | None]:

@@ -1,0 +1,50 @@
+"""The order of a run's loads: the user's server is judged at a rate before it gets a heavier load.
+
+A flood leaves a batch to write or a queue to work off, or uses up a rate limit. The windows after
+it would blame the server for that, and no pause between them is long enough for every server.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from itertools import count, groupby
+
+from ztransport_bench.plan.workloads import Profile
+from ztransport_bench.run.blocks import Place
+
+
+def phases(profile: Profile) -> list[Profile]:
+    """Return the plans to measure in turn.
+
+    A target cannot be restarted. So its rates get all their windows and their sustained load
+    first, and only then is its closed loop calibrated and measured.
+    """
+    if not (profile.targets and profile.rates and profile.closed_s):
+        return [profile]
+    return [replace(profile, closed_s=0.0), replace(profile, p99_s=None)]
+
+
+def blocks(profile: Profile, places: Iterable[Place]) -> list[list[Place]]:
+    """Group windows by block. With the user's code, each group ascends by load.
+
+    Blocks that share the user's processes are then one group.
+    """
+    found = [list(own) for _, own in groupby(places, lambda place: place.block)]
+    if not profile.handlers:
+        return found
+    generations: list[list[Place]] = []
+    for block in found:
+        if not generations or profile.restarts_at(block[0].block):
+            generations.append([])
+        generations[-1] += block
+    return [list(_lightest_first(own)) for own in generations]
+
+
+def _lightest_first(places: Sequence[Place]) -> Iterator[Place]:
+    orders: dict[int, Iterator[int]] = {}
+    for place in places:
+        orders.setdefault(place.block, count(place.order))
+    for place in sorted(places, key=lambda place: place.cell.rate or math.inf):
+        yield replace(place, order=next(orders[place.block]))

@@ -1,0 +1,138 @@
+"""No process of the user's gets a heavier load before its rate. The runs have a virtual clock."""
+
+import math
+from collections import defaultdict
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.bench_runs import window
+from ztransport_bench.job import Job
+from ztransport_bench.plan.settings import Settings
+from ztransport_bench.run import _duration, _order, _warm_up, runner
+from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.schedule import Schedule
+
+RATE = 200
+GATE = {"variant": "tls", "p99": "100ms", "duration": 60}
+
+
+class VirtualRun(runner._Run):
+    """Keeps the loads of each process. One is slow until it has had `cold_s` of load."""
+
+    def __init__(self, monkeypatch, start_s=1, cold_s=0, **settings):
+        profile = Job(Settings(handler="json:dumps", **{"rate": RATE, **settings}), "run").profile
+        work = replace(profile.custom, handler=replace(profile.custom.handler, start_s=start_s))
+        profile = replace(profile, custom=work).resolved({})
+        facts = {"seed": 1, "scenario": {"peaks": {}}}
+        self.windows, self.lines, self.processes = [], [], []
+        record = SimpleNamespace(
+            manifest=facts, windows=self.windows, append=self.windows.append, update=facts.update
+        )
+        session = SimpleNamespace(
+            restart=self._start,
+            isolate=lambda _: self._start(session.generation),
+            start_generators=lambda: None,
+            start_s=start_s,
+        )
+        super().__init__(session, record, profile, self.lines.append, checks=self._unchecked)
+        self.now, self.cold_s = 0.0, cold_s
+        monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self.measure(end=profile.duration_s)
+
+    def _unchecked(self, _):
+        return [] if self.sustained_s else [("custom", "tls", RATE)]
+
+    @property
+    def sustained_s(self):
+        return sum(one["seconds"] for one in self.windows if one.get("unbroken"))
+
+    def _start(self, generation):
+        self.now += self._session.start_s
+        self._session.generation = generation
+        self.processes.append(defaultdict(list))
+
+    def _prepare(self):
+        self._start(self._generation)
+        for variant in self._profile.variants:
+            self.processes[-1][variant].append((math.inf, 1))
+        found = Calibration(2e-4, {}, False, 0.0, least_rate=5_000)
+        rates = {"custom": self._profile.rates or [100, RATE]}
+        return Schedule(self._profile, {"custom": found}, rates, 1)
+
+    def _both_sides(self, place, spec):
+        return [self._measured(place, spec)]
+
+    def _measured(self, place, spec):
+        loads = self.processes[-1][place.cell.variant]
+        is_cold = sum(seconds for _, seconds in loads) < self.cold_s
+        loads.append((spec.rate or math.inf, spec.seconds))
+        self.now += spec.seconds
+        latencies = [10**9 if is_cold else 10**5] * 40
+        found = window(place.cell.variant, place.block, count=40, latencies_ns=latencies)
+        facts = {"rate_asked": spec.rate, "seconds": spec.seconds, "order": place.order}
+        return found | facts | {"generation": self._session.generation, "is_cold": is_cold}
+
+    def unmeasured_s(self, variant="tls"):
+        given_s = sum(seconds for one in self.processes[1:] for _, seconds in one[variant])
+        return given_s - sum(one["seconds"] for one in self.windows if one["variant"] == variant)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"blocks": 2},
+        {"blocks": 2, "rate": [RATE, 400, 800]},
+        {"blocks": 2, "rate": ()},
+        GATE,
+        GATE | {"start_s": 8},
+        GATE | {"start_s": 8, "variant": "plain,tls"},
+    ],
+)
+def test_the_loads_of_every_process_ascend(settings, monkeypatch):
+    run = VirtualRun(monkeypatch, **settings)
+    assert run.sustained_s
+    for process in run.processes:
+        rates = [rate for rate, _ in process["tls"]]
+        assert rates == sorted(rates)
+    blocks = {one["block"] for one in run.windows}
+    assert {one["block"] for one in run.windows if not one["rate_asked"]} == blocks
+
+
+def test_a_process_that_keeps_up_from_its_start_gets_only_one_probe(monkeypatch):
+    run = VirtualRun(monkeypatch, variant="tls", blocks=2)
+    assert run.unmeasured_s() == pytest.approx(3 * _warm_up.probe_s(RATE))
+
+
+def test_a_slow_start_is_in_no_window(monkeypatch):
+    run = VirtualRun(monkeypatch, cold_s=1, variant="plain,tls", blocks=2)
+    assert not any(one["is_cold"] for one in run.windows if one["variant"] != "reference")
+
+
+def test_a_server_that_stays_slow_is_not_warmed_again(monkeypatch):
+    run = VirtualRun(monkeypatch, cold_s=math.inf, blocks=2)
+    spent_s = sorted(map(run.unmeasured_s, run._profile.variants))
+    assert spent_s[:-2] == pytest.approx([0] * len(spent_s[:-2]))
+    assert 1 < spent_s[-2] <= spent_s[-1] <= _warm_up.WARM_UP_S_MAX
+
+
+@pytest.mark.parametrize(("start_s", "least_s"), [(1, 35), (8, 15)])
+def test_a_gate_of_a_minute_ends_on_time_with_long_sustained_load(start_s, least_s, monkeypatch):
+    run = VirtualRun(monkeypatch, start_s, **GATE)
+    assert run.sustained_s >= least_s
+    assert run.now + _duration.REPORT_S == pytest.approx(60, abs=3)
+
+
+@pytest.mark.parametrize("variant", ["tls", "plain,tls"])
+def test_the_added_starts_make_a_run_late_and_get_none_refused(variant, monkeypatch):
+    run = VirtualRun(monkeypatch, 8, **GATE | {"duration": 30, "variant": variant})
+    assert sum(line.startswith("warning: a verdict needs") for line in run.lines) == 1
+    assert len({one["block"] for one in run.windows}) >= 6
+
+
+def test_a_target_without_a_rate_or_without_a_closed_loop_has_one_phase():
+    target = "a=zt://127.0.0.1:1?cluster=shop"
+    for settings in ({"rate": RATE}, {"capacity": True}, {"rate": "auto", "capacity": True}):
+        profile = Job(Settings(target=target, **settings), "run").profile
+        assert _order.phases(profile) == [profile]
