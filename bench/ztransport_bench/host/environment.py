@@ -139,7 +139,7 @@ def pin(pid: int, core: int) -> None:
 
 def _cpu_model(info: str) -> str | None:
     """The processor's name. An ARM kernel usually gives only its implementer and part numbers."""
-    fields = dict(re.findall(r"^(.+?)[ \t]*:[ \t]*(.+)$", info, re.MULTILINE))
+    fields = _fields(info) | _fastest_usable_core(info)
     if machine.is_emulated():
         return f"emulated {platform.machine()}"
     if (part := fields.get("CPU part")) is None:
@@ -148,6 +148,21 @@ def _cpu_model(info: str) -> str | None:
     core = ARM_CORES.get(part) if maker == "0x41" else None
     name = f"{ARM_IMPLEMENTERS.get(maker or '', f'implementer {maker}')} {core or f'part {part}'}"
     return f"{name} ({fields['Model']})" if "Model" in fields else name
+
+
+def _fastest_usable_core(info: str) -> dict[str, str]:
+    """Return the fields of the kind of core that the server gets, where a chip has several kinds.
+
+    They are empty if no usable core is listed, as in a container that renumbers its cores.
+    """
+    cores = {one.get("processor"): one for one in map(_fields, info.split("\n\n"))}
+    speeds = placement.speeds(sorted(os.sched_getaffinity(0)))
+    fastest = max(speeds, key=lambda core: (speeds[core], core))
+    return cores.get(str(fastest), {})
+
+
+def _fields(info: str) -> dict[str, str]:
+    return dict(re.findall(r"^(.+?)[ \t]*:[ \t]*(.+)$", info, re.MULTILINE))
 
 
 def _system() -> str | None:
