@@ -113,6 +113,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: "22"
+      - uses: mamba-org/setup-micromamba@v3 # installs Traefik, whose tests would be skipped
       - uses: Swatinem/rust-cache@v2
       - name: Install the programs whose tests would be skipped
         run: |

@@ -101,6 +101,24 @@ jobs:
         if: ${{ !cancelled() && matrix.trio == 'trio' }}
         run: .venv/bin/python -m pytest tests/core/test_trio_internals.py
 
+  # No published record is from ARM. bench/records/README.md says how to add this one.
+  benchmark-on-arm:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: Swatinem/rust-cache@v2
+      - run: make bench BENCH_ARGS="--blocks 12 --directory results/arm"
+      - uses: actions/upload-artifact@v6
+        if: always()
+        with:
+          name: arm-record
+          path: results/arm
+          if-no-files-found: error
+
   container:
     strategy:
       fail-fast: false
