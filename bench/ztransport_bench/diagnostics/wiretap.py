@@ -23,6 +23,7 @@ from ztransport_bench.host.processes import scratch_folder
 from ztransport_bench.host.tcp_relay import TcpRelay
 from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan import variants
+from ztransport_bench.plan.targets import ZT
 from ztransport_bench.plan.variants import TLS, Variant
 from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy
 
@@ -59,12 +60,12 @@ class Tap:
 def possible(tools: Collection[str]) -> list[Variant]:
     """List the ZT/1 variants that the installed proxies allow, without plaintext's duplicates.
 
-    A mesh needs a cluster, whose hops each run captures itself.
+    It leaves out those of a cluster, whose hops each run captures itself.
     """
     every = [
         one
         for one in variants.VARIANTS.values()
-        if one.name not in (*variants.TWINS, variants.EDGE) and not one.has_sidecars
+        if one.name not in variants.TWINS and variants.carries(one.name, ZT)
     ]
     return [one for one in every if one.proxy is None or one.proxy in tools]
 

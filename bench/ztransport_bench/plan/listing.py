@@ -24,6 +24,7 @@ DIRECT = {
     "plain": "plaintext to the broker",
     "plain-twin-1": "control: plaintext again, to measure the noise",
     "plain-twin-2": "second control, to test the noise floor",
+    "gateway-tls": "TLS – gateway – plaintext – broker",
     "tls": "TLS in the process",
     "mtls": "mutual TLS in the process",
     "edge": "TLS – edge with token, rule and audit log – plaintext",

@@ -46,6 +46,7 @@ def changed(
     return dataclasses.replace(
         profile,
         variants=names,
+        _advisory=() if only else profile._advisory,
         without=tuple(without),
         open_s_is_fixed=seconds is not None,
         has_time_limit=profile.has_time_limit and blocks is None,

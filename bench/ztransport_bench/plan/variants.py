@@ -6,9 +6,10 @@ the hop without encryption and `proxy-tls` terminates TLS at the proxy. `proxy-m
 proxy on the client's host and TLS between the two; `proxy-mtls` is such a pair with mutual TLS.
 
 A variant encrypts the hop between client and server. Only in the pattern `cluster` do `tls` and
-`mtls` also encrypt the hop from gateway to broker. That pattern alone has `proxy-sidecars`, a
-service mesh: TLS ends at a proxy in front, and gateway and broker each have a sidecar proxy, with
-mutual TLS between the two.
+`mtls` also encrypt the hop from gateway to broker. That pattern has two more variants. In
+`gateway-tls`, TLS ends in the gateway, with plaintext behind it. `proxy-sidecars` is a service
+mesh: TLS ends at a proxy in front, and gateway and broker each have a sidecar proxy, with mutual
+TLS between the two.
 
 gRPC has the same variants, in separate processes, except those that need two proxies or a proxy
 without HTTP/2. It also has `edge`, where ztransport's edge terminates TLS, checks a token and a
@@ -46,12 +47,13 @@ __all__ = [
 ]
 
 PLAIN, TLS, MTLS, EDGE = "plain", "tls", "mtls", "edge"
+GATEWAY_TLS = "gateway-tls"
 TWINS = ("plain-twin-1", "plain-twin-2")
 AUTO = "auto"
 CLUSTER = "cluster"
 SIDECARS = "sidecars"
 TARGET = "target:"
-"""The prefix for an external target whose name collides with that of a built-in variant."""
+"""The prefix for an external target whose name is reserved for a built-in variant."""
 PREFERRED = ("nginx", "haproxy", "envoy")
 """The proxies that `auto` can select, in order of preference. Only these support HTTP/2."""
 
@@ -123,7 +125,7 @@ class Variant:
     @property
     def behind_gateway(self) -> str:
         """The security with which a gateway dials, and its broker listens."""
-        return self.listened if self.is_cluster else PLAIN
+        return self.listened if self.is_cluster and self.name != GATEWAY_TLS else PLAIN
 
     def speaking(self, protocol: str) -> Variant:
         """Return a copy of this variant that uses another protocol."""
@@ -172,7 +174,8 @@ class Variant:
 
 def _variants() -> list[Variant]:
     direct = [Variant(name, PLAIN) for name in (PLAIN, *TWINS)]
-    direct += [Variant(name, name) for name in (TLS, MTLS)]
+    # The calibration probes a run's last variant as its slowest, so shorter paths come first.
+    direct += [Variant(GATEWAY_TLS, TLS), Variant(TLS, TLS), Variant(MTLS, MTLS)]
     proxied = [
         Variant(
             f"proxy-{shape}:{kind.name}",
@@ -191,13 +194,17 @@ REFERENCE = Variant("reference", PLAIN)
 """A plaintext echo without the user's code. Runs measure it to track the machine's speed."""
 _OPEN_REFERENCE = Variant("open-reference", PLAIN)
 """The servers of the reference at an offered rate, which has the workload's own path."""
+_RESERVED = {
+    *(PLAIN, *TWINS, TLS, MTLS, EDGE, REFERENCE.name),
+    *(f"proxy-{shape}" for shape in (PLAIN, TLS, "mesh", MTLS, SIDECARS)),
+}
+"""The names that get the prefix `TARGET`. Records have targets of all others, so it cannot grow."""
 
 
 def of_target(target: Target) -> Variant:
     """Return the variant in which the load generator dials an external `--target` endpoint."""
-    is_taken = target.name in {name.partition(":")[0] for name in (*VARIANTS, REFERENCE.name)}
     dialled = MTLS if target.is_mutual else TLS if target.is_encrypted else PLAIN
-    name = TARGET + target.name if is_taken else target.name
+    name = TARGET + target.name if target.name in _RESERVED else target.name
     return Variant(name, dialled, protocol=target.protocol, target=target)
 
 
@@ -207,7 +214,7 @@ def carries(name: str, protocol: str) -> bool:
     The proxy in the name may be `auto`.
     """
     shape, _, proxy = name.partition(":")
-    if shape == f"proxy-{SIDECARS}":
+    if shape in (GATEWAY_TLS, f"proxy-{SIDECARS}"):
         return protocol == CLUSTER
     if protocol != GRPC:
         return name != EDGE
