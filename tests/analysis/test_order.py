@@ -58,7 +58,7 @@ class VirtualRun(runner._Run):
         for variant in self._profile.variants:
             self.processes[-1][variant].append((math.inf, 1))
         found = Calibration(2e-4, {}, False, 0.0, least_rate=5_000)
-        rates = {"custom": self._profile.rates or [100, RATE]}
+        rates = {"custom": sorted({*self._profile.rates, 100, RATE})}
         return Schedule(self._profile, {"custom": found}, rates, 1)
 
     def _both_sides(self, place, spec):
@@ -90,12 +90,12 @@ class VirtualRun(runner._Run):
         GATE | {"start_s": 8, "variant": "plain,tls"},
     ],
 )
-def test_the_loads_of_every_process_ascend(settings, monkeypatch):
+def test_every_process_gets_the_users_rates_first_and_then_ascending_loads(settings, monkeypatch):
     run = VirtualRun(monkeypatch, **settings)
     assert run.sustained_s
     for process in run.processes:
         rates = [rate for rate, _ in process["tls"]]
-        assert rates == sorted(rates)
+        assert rates == sorted(rates, key=lambda rate: (rate not in run._profile.rates, rate))
     blocks = {one["block"] for one in run.windows}
     assert {one["block"] for one in run.windows if not one["rate_asked"]} == blocks
 

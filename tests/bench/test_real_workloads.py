@@ -39,7 +39,7 @@ async def leaks_and_pauses(node):
 
     def place(message):
         kept.append(b"x" * 50_000 if len(kept) < 2_000 else b"")
-        time.sleep(0.3 if len(kept) == 650 else 0)
+        time.sleep(0 if len(kept) % 400 else 0.3)
 
     async def work():
         while True:

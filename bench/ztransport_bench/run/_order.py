@@ -27,9 +27,9 @@ def phases(profile: Profile) -> list[Profile]:
 
 
 def blocks(profile: Profile, places: Iterable[Place]) -> list[list[Place]]:
-    """Group windows by block. With the user's code, each group ascends by load.
+    """Group windows by block. With the user's code, the user's rates come first.
 
-    Blocks that share the user's processes are then one group.
+    The other loads follow, lightest first. Blocks that share processes are then one group.
     """
     found = [list(own) for _, own in groupby(places, lambda place: place.block)]
     if not profile.handlers:
@@ -39,12 +39,17 @@ def blocks(profile: Profile, places: Iterable[Place]) -> list[list[Place]]:
         if not generations or profile.restarts_at(block[0].block):
             generations.append([])
         generations[-1] += block
-    return [list(_lightest_first(own)) for own in generations]
+    return [list(_ordered(own, profile.rates)) for own in generations]
 
 
-def _lightest_first(places: Sequence[Place]) -> Iterator[Place]:
+def _ordered(places: Sequence[Place], judged: Sequence[float]) -> Iterator[Place]:
+    """Even a lighter load must not come first: a pause that it met would count for nothing."""
+
+    def rank(place: Place) -> tuple[bool, float]:
+        return place.cell.rate not in judged, place.cell.rate or math.inf
+
     orders: dict[int, Iterator[int]] = {}
     for place in places:
         orders.setdefault(place.block, count(place.order))
-    for place in sorted(places, key=lambda place: place.cell.rate or math.inf):
+    for place in sorted(places, key=rank):
         yield replace(place, order=next(orders[place.block]))

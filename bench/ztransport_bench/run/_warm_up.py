@@ -42,12 +42,12 @@ def probe_s(rate: float) -> float:
 
 
 def cells(schedule: Schedule) -> set[Cell]:
-    """Return the loads that are probed: the first that a process gets, and the user's rates."""
+    """Return the loads that are probed: the user's rates, or else the first that a process gets."""
     profile = schedule.profile
     return {
         Cell(variant.name, name, "open", rate)
         for name in (profile.workloads if is_needed(profile) else ())
-        for rate in (*schedule.rates_of(name)[:1], *profile.rates)
+        for rate in profile.rates or schedule.rates_of(name)[:1]
         for variant in profile.variants_of(name)
     }
 
