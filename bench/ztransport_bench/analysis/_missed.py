@@ -20,15 +20,24 @@ TIME_SLICE_S = 0.004
 """The least delay to expect of other programs, which may spare the load generator's core."""
 PAUSE_SHARE, PAUSE_MIN = 0.05, 5
 """This many late messages in one window show a pause of the server, and not a rare slow call."""
+STARVED_SHARE = 0.75
+"""A server that ran or waited for a core for this share of a window had no time to spare."""
 LATENCY_S_MAX, BISECTIONS = 3600.0, 32
 
 
 class Count(NamedTuple):
-    """Of the `offered` messages, some `missed`. The machine's stalls explain `stalled` of those."""
+    """Of the `offered` messages, some `missed`. The machine explains `stalled` of those.
+
+    Those that missed in none of the other ways were unanswered.
+    """
 
     offered: float
     missed: float
     stalled: float
+    shed: float = 0
+    late: float = 0
+    failed: float = 0
+    unsent: float = 0
 
     @property
     def share(self) -> float:
@@ -68,6 +77,23 @@ def counts(short: Windows, sustained: Windows, budget_s: float | None) -> tuple[
     return _sum([*(_of_window(window, budget_s) for window in short), *alone]), _sum(alone)
 
 
+def total(windows: Windows, budget_s: float | None) -> Count:
+    """Count some windows together."""
+    return _sum(_of_window(window, budget_s) for window in windows)
+
+
+def is_starved(window: Record) -> bool:
+    """Whether other programs kept a server from a load that its cores could carry.
+
+    A server that pauses or blocks does not wait for a core, so a busy machine does not excuse it.
+    """
+    wanted = window.get("server_runnable_share", 0) + (window.get("steal_share") or 0)
+    if "server_runnable_share" not in window or wanted < STARVED_SHARE or not window["sent"]:
+        return False
+    needed = window["server_busy_share"] * window["seconds"] / window["sent"] * window["rate_asked"]
+    return needed < validity.SATURATED_SHARE and validity.is_disturbed(window, is_overloaded=True)
+
+
 def p99_us(short: Windows, sustained: Windows, least_us: float) -> float:
     """Return the tightest budget from `least_us` on that the windows meet; infinite if none."""
 
@@ -91,7 +117,8 @@ def _sum(parts: Iterable[Count]) -> Count:
 
 
 def _of_window(window: Record, budget_s: float | None) -> Count:
-    offered = metrics.outcomes([window])["offered"]
+    outcomes = metrics.outcomes([window])
+    offered = outcomes["offered"]
     lost = offered - window["count"]
     stall_s = _stall_s(window, budget_s) if budget_s else 0.0
     tolerated_s = budget_s + stall_s if budget_s else None
@@ -101,8 +128,17 @@ def _of_window(window: Record, budget_s: float | None) -> Count:
     skipped = window["errors"].get("Unsent", 0) if window.get("in_flight_capped") == 0 else 0
     is_paused = late + lost - skipped >= max(PAUSE_MIN, PAUSE_SHARE * offered)
     withheld = _withheld(window, tolerated_s or 0.0) if is_paused else 0.0
-    missed = lost + min(window["count"], shed(window) + late + stalled) + withheld
-    return Count(offered + withheld, missed, stalled + skipped)
+    answered = min(window["count"], shed(window) + late + stalled)
+    missed = lost + answered + withheld
+    return Count(
+        offered + withheld,
+        missed,
+        missed - outcomes["failed"] if is_starved(window) else stalled + skipped,
+        shed=shed(window) + window["errors"].get("Overloaded", 0),
+        late=answered - shed(window) + withheld,
+        failed=outcomes["failed"],
+        unsent=window["errors"].get("Unsent", 0),
+    )
 
 
 def _later_than(window: Record, seconds: float | None) -> int:

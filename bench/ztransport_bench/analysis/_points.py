@@ -136,7 +136,10 @@ def _by_short_windows(sweep: Sweep, name: str, trials: Trials, rate: float) -> P
 def _interpolated(below: Trial, above: Trial, rate: float) -> Point:
     ends = zip(_figures(below), _figures(above), strict=True)
     figures: list[Any] = [float(np.interp(rate, (below.rate, above.rate), pair)) for pair in ends]
-    return _with_fault(Point(above.costs.variant, None, *figures), above.fault or above.rejection)
+    point = Point(above.costs.variant, None, *figures)
+    if above.is_stalled and not above.rejection:
+        return _with_doubt(point, _reasons.STALLED)
+    return _with_fault(point, above.fault or above.rejection)
 
 
 def _figures(trial: Trial) -> list[float]:

@@ -78,6 +78,7 @@ def _numbers(measured: Measured) -> Record:
         "generator_busy_share": round(spent.generator_busy_share, 4),
         "client_busy_share": round(spent.client_busy_share, 4),
         "server_busy_share": round(spent.server_busy_share, 4),
+        "server_runnable_share": round(spent.runnable_share, 4),
         "negotiated": result["negotiated"],
         "histograms": result["histograms"],
     }
