@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from ztransport_bench.analysis import _reasons, intervals
 from ztransport_bench.analysis.decision import Capacity, Decision, Evidence
 from ztransport_bench.analysis.sweep import Sweep
-from ztransport_bench.report import _sustained_load, words
+from ztransport_bench.report import _remedies, _sustained_load, words
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 UNCLEAR = {
@@ -81,7 +81,7 @@ def planning(decision: Decision, variant: str) -> Iterator[str]:
     elif trials.rejection:
         yield f"No rate to plan with for {name}: it {words.reason(trials.rejection)}."
     elif trials.refutation:
-        lower = f"--rate {trials.sustained[0].rate / 2:.0f}"
+        lower = _remedies.rate(trials.sustained[0].rate / 2, is_ladder=bool(sweep._steps))
         yield f"No rate is shown to pass{within(sweep)} for {name}."
         yield f"No rate to plan with: sustained load failed. Look for pauses, or try {lower}."
     elif decision.capacity[variant].rate:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import inspect
 import re
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Any
 
 REGISTRATIONS = ("handle", "add_generic_rpc_handlers", "add_registered_method_handlers")
 """The beginnings of the methods that register a handler on a node or on a gRPC server."""
@@ -23,8 +24,23 @@ VARY = (
     "If messages must differ, give --payload MODULE:FUNCTION, and make its ids with uuid.uuid4(): "
     "files are sent repeatedly, and a function gets the same numbers in every run."
 )
+UNREADABLE = re.compile(
+    r"(?i)decod(e|ing)|pars(e|ing)|unpickl|unpack|deserializ|validation|invalid literal"
+)
+"""How a library reports a message that it cannot read."""
+RANDOM = "It got random bytes. To send it a real message, give {}."
+REAL = {
+    "": "--payload FILE",
+    "--size": "--payload FILE in place of --size",
+    "--sizes": "--sizes a file for each size, such as small.json,large.json",
+}
+"""For each option that sets the size of random messages, what sends real ones."""
 SEPARATE = "Both sides of --before get the same messages: name their storage with BENCH_VARIANT."
 IS_SERVICER = "it looks like a servicer: give it to --servicer, with --method"
+IS_STREAM = (
+    "{} is the subject of a stream, and only requests can be measured: give --method a subject "
+    "that it registers with node.handle"
+)
 IS_HANDLER = "--servicer names a handler, which reads a message: give it to --handler instead"
 GUESSED_LOOP = " under {} (a guess; --loop sets the event loop)"
 PUBLISHES_ON_TRIO = " under trio (publishing has no other --loop; asyncio needs another --pattern)"
@@ -36,6 +52,19 @@ def with_loop(failure: str, clause: str) -> str:
     if clause and TRACEBACK not in failure:
         return f"{failure.rstrip()}\nIt ran{clause}."
     return failure.replace(TRACEBACK, TRACEBACK + clause, 1)
+
+
+def with_payload(failure: str, option: str, *, is_random: bool) -> str:
+    """Complete a failure's advice on messages. `option` is the `--size` or `--sizes` in force."""
+    if VARY in failure and option:
+        again = ", and run once for each size" if option == "--sizes" else ""
+        return failure.replace(VARY, f"{VARY} Then leave out {option}{again}.")
+    cause = failure.partition("\n")[0].partition(": ")[2]
+    if not (is_random and UNREADABLE.search(cause)) or VARY in failure:
+        return failure
+    # The event loop is not to blame.
+    failure = re.sub(rf"(?<={re.escape(TRACEBACK)}) under [^\n]*(?=:\n)", "", failure)
+    return f"{failure}\n{RANDOM.format(REAL[option])}"
 
 
 def needs_other_loop(error: BaseException, loop: str) -> bool:
@@ -52,6 +81,24 @@ def is_duplicate(error: BaseException) -> bool:
 def is_registration(error: BaseException | None) -> bool:
     """Whether code tried to register a handler on something that lacks that method."""
     return isinstance(error, AttributeError) and (error.name or "").startswith(REGISTRATIONS)
+
+
+def watch_streams(node: Any) -> Callable[[str], bool]:
+    """Return a test of whether a subject has been registered for streams since this call."""
+    patterns = list[str]()
+
+    def watch(name: str, rest: str) -> None:
+        usual = getattr(node, name)
+
+        def register(subject: str, handler: object) -> None:
+            usual(subject, handler)
+            patterns.append(re.escape(subject) + rest)
+
+        setattr(node, name, register)
+
+    watch("_handle_stream", "")
+    watch("_handle_stream_prefix", ".*")
+    return lambda subject: any(re.fullmatch(pattern, subject) for pattern in patterns)
 
 
 def is_set_up(result: object) -> bool:
