@@ -4,12 +4,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from statistics import geometric_mean
 
-from ztransport_bench.analysis import _changes, _pairs, _reasons, coverage, intervals
+from ztransport_bench.analysis import (
+    _changes,
+    _crashes,
+    _pairs,
+    _partners,
+    _reasons,
+    coverage,
+    intervals,
+)
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis._changes import METRICS, Change, Side
+from ztransport_bench.analysis._changes import METRICS, Change, Side, StandIn
 from ztransport_bench.analysis._reasons import Reason
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
@@ -23,6 +31,7 @@ FEW_BLOCKS = "has too few blocks"  # their number
 UNPAIRED = "was not measured in full on both sides"
 LOSSES = ("failed", "unfinished")  # the messages of B, their share, and those of A
 NO_FIGURE = {metric: f"has no {metric}" for metric in METRICS}
+LATENCIES = {st.P50, st.P99}
 
 Fault = tuple[str, Reason]
 """A variant or workload, and what is wrong with it in B."""
@@ -43,6 +52,8 @@ class Verdict:
     """The machine's speed in B over that in A, by the reference of each kind of load."""
     possible_loss: float
     """For a pass, the largest loss beyond the threshold that a judged interval holds; else 0."""
+    other_rates: Sequence[Sequence[Side]]
+    """The closed loops that are judged in place of a rate which the runs do not share."""
 
 
 def judge(
@@ -64,8 +75,14 @@ def judge(
     present = {one.metric for one in changes}
     without_closed = st.P50 if a.manifest["scenario"].get("targets") else st.CPU
     gated = set(metrics) or {st.THROUGHPUT if st.THROUGHPUT in present else without_closed}
+    other_rates = [pair for pair in pairs if gated - {st.THROUGHPUT} and _lacks_rate(pair, pairs)]
+    if other_rates and gated & LATENCIES and st.THROUGHPUT not in gated:
+        titles = {_title(pair, title) for pair in other_rates}
+        changes = [_stand_in(one) if one.title in titles else one for one in changes]
+    present |= LATENCIES if other_rates else set()
     faults = [
         *_unmeasured(*summaries),
+        *_new_crashes(a, b),
         *(one for pair in pairs for one in _faults(pair, gated, share)),
         *_faults_at_other_rates(*summaries, share),
     ]
@@ -77,7 +94,8 @@ def judge(
             f"{a.path} and {b.path} have no {missing[0] if changes else 'workload and variant'} in "
             "common: measure both with the same workload, variants and --rate"
         )
-    judged = [one for one in changes if threshold is not None and one.metric in gated]
+    judged = [one for one in changes if one.metric in gated or isinstance(one, StandIn)]
+    judged = [] if threshold is None else judged
     worse = (one for one in judged if one.is_worse_than(share))
     regressions = [one for one in worse if one.is_confirmed(share, len(judged))]
     doubts = [one for one in judged if one._may_be_worse_than(share) and one not in regressions]
@@ -88,7 +106,9 @@ def judge(
             drift[load] = geometric_mean(known)
     passed = [] if regressions or faults else judged
     possible = max((one._possible_loss(share) for one in passed), default=0.0)
-    return Verdict(share, changes, regressions, doubts, faults, obstacle, drift, possible)
+    return Verdict(
+        share, changes, regressions, doubts, faults, obstacle, drift, possible, other_rates
+    )
 
 
 def changes_of(
@@ -97,15 +117,42 @@ def changes_of(
     """Compare every figure that two runs share."""
     pairs = list(_changes.pairs(runs, summaries))
     for pair in pairs:
-        name = " / ".join(dict.fromkeys(title(side.scene) for side in pair))
+        name = _title(pair, title)
         if _pairs.are_paired(*runs):
             yield from _pairs.changes(name, pair, with_cpu=_pairs.lacks_idle_time(pairs))
         else:
-            yield from _changes.of(name, pair, has_reference=not _changes.without_reference(*runs))
+            has_reference = not _changes.without_reference(*runs)
+            more = [st.CPU] if _lacks_rate(pair, pairs) else []
+            yield from _changes.of(name, pair, has_reference=has_reference, more=more)
     scenes = {(one.workload, one.rate): one for one in summaries[1].scenes + summaries[1]._checks}
     for loads in _changes.sustained(runs, summaries):
         name = f"{title(scenes[loads[1]['workload'], loads[1]['rate_asked']])}, sustained load"
         yield from _changes.of_sustained(name, loads, *summaries)
+
+
+def _title(pair: Sequence[Side], title: Callable[[Scene], str]) -> str:
+    return " / ".join(dict.fromkeys(title(side.scene) for side in pair))
+
+
+def _lacks_rate(closed: Sequence[Side], pairs: Sequence[Sequence[Side]]) -> bool:
+    """Whether this is the closed loop of a size or workload whose one rate differs between runs.
+
+    A run lowers the rate of what got slower. Noise also moves it by a step, so that is no fault.
+    """
+    scenarios = [side.run.manifest["scenario"] for side in closed]
+    name = closed[0].scene.workload
+    return (
+        closed[0].scene.rate is None
+        and all(one.get("latency_rate") or "sizes" in one for one in scenarios)
+        and all(side.rate for side in closed)
+        and not any(side.scene.rate for side, _ in pairs if side.scene.workload == name)
+    )
+
+
+def _stand_in(change: Change) -> Change:
+    if change.metric != st.THROUGHPUT:
+        return change
+    return StandIn(*(getattr(change, field.name) for field in fields(change)))
 
 
 def _share(threshold: str | float) -> float:
@@ -121,7 +168,18 @@ def _share(threshold: str | float) -> float:
 def _unmeasured(a: Summary, b: Summary) -> Iterator[Fault]:
     """Report the workloads of run A that run B planned too, but never measured."""
     lacking = set(b.manifest["scenario"]["workloads"]) - {one.workload for one in b.scenes}
-    yield from ((one.workload, Reason(MISSING)) for one in a.scenes if one.workload in lacking)
+    partners = _partners.of(a.manifest, b.manifest)
+    names = (one.workload for one in a.scenes)
+    yield from ((name, Reason(MISSING)) for name in names if partners.get(name) in lacking)
+
+
+def _new_crashes(a: Run, b: Run) -> Iterator[Fault]:
+    """Report B's crashes that A lacks. All variants run the user's code, so its crashes are one."""
+    known = {(one["is_users"] or one["variant"]) for one in _crashes.of(a.manifest)}
+    for crash in _crashes.of(b.manifest):
+        is_shared = crash["is_users"] or crash["variant"] in _changes.variants(a)
+        if is_shared and (crash["is_users"] or crash["variant"]) not in known:
+            yield crash["variant"], Reason(_reasons.CRASHED)
 
 
 def _faults_of_pair(a: Summary, b: Summary) -> Iterator[Fault]:
@@ -152,8 +210,9 @@ def _faults_at_other_rates(a: Summary, b: Summary, threshold: float) -> Iterator
     Without --rate, each run derives its rates from its own throughput. Such a rate is held against
     A's next higher one; above A's highest, overload is no fault.
     """
-    for scene in (one for one in b.scenes if one.load == "open"):
-        rates = sweep_of(a, scene.workload).rates
+    earlier = _partners.of(b.manifest, a.manifest)
+    for scene in (one for one in b.scenes if one.load == "open" and one.workload in earlier):
+        rates = sweep_of(a, earlier[scene.workload]).rates
         is_shared = any(one.rate == scene.rate for one in rates)
         if not rates or is_shared or _changes.is_above_stated(b, scene):
             continue

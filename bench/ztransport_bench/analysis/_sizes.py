@@ -4,12 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from ztransport_bench.analysis import _reasons
 from ztransport_bench.analysis._reasons import Reason
+from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.analysis.sweep import Sweep, main_sweep
+
+
+class Size(int):
+    """The bytes of a message, which also know the name of their payload file."""
+
+    file: str | None
+
+    @classmethod
+    def of(cls, work: Record) -> Self:
+        """Read the size of a workload's description."""
+        size = cls(work["payload_bytes"])
+        size.file = work.get("payload_file")
+        return size
+
 
 Sweeps = Mapping[int, Sweep]
 """Each size's results, by its bytes in ascending order."""
@@ -31,7 +46,7 @@ def parts(summary: Summary) -> dict[int, Summary]:
     scenario = dict(summary.manifest["scenario"])
     works = scenario.pop("sizes", {})
     return {
-        works[name]["payload_bytes"]: replace(
+        Size.of(works[name]): replace(
             summary,
             manifest={**summary.manifest, "scenario": scenario | {"custom": works[name]}},
             scenes=[scene for scene in summary.scenes if scene.workload == name],

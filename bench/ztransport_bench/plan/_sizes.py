@@ -58,7 +58,7 @@ def _item(given: object, folder: Path) -> Item:
         with suppress(BenchError):
             return Item({"size": quantities.size(OPTION, given)})
     if isinstance(given, str | Path) and (path := _file(given, folder)):
-        return Item({"payload": path}, path.name)
+        return Item({"payload": path}, path.name.encode(errors="replace").decode())
     shown = given if isinstance(given, str | Path | int | float) else type(given).__name__
     raise BenchError(
         f"{OPTION}: {shown} is neither a whole number of bytes nor a file: give sizes, {EXAMPLE}, "

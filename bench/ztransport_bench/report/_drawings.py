@@ -76,9 +76,8 @@ def leading(
 ) -> Iterator[Drawing]:
     """Draw the charts at the top of the page."""
     if sizes := _sizes.sweeps(summary):
-        for metric, caption in _size_charts.CAPTIONS.items():
-            if figure := _size_charts.chart(sizes, metric):
-                yield Drawing(figure, metric, caption, _size_charts.REMARK)
+        for number, (caption, curve) in enumerate(_size_charts.by_caption(sizes)):
+            yield Drawing(curve, f"sizes{number}", caption, _size_charts.REMARK)
         for size, sweep in sizes.items():
             own = [window for window in run.windows if window["workload"] == sweep.workload]
             yield from _timelines(replace(run, windows=own), _size_tables.span([size]))

@@ -26,7 +26,7 @@ def reason(evidence: Evidence, variant: str, found: _reasons.Reason | None) -> s
 
 def sentences(summary: Summary, evidence: Evidence, variant: str, rate: float | None) -> list[str]:
     """Count a variant's misses at the judged rate, and in any other load that lost messages."""
-    found = []
+    found: list[str] = []
     for scene in sorted((*summary.scenes, *summary._checks), key=lambda one: one.rate != rate):
         if (costs := scene.of(variant)) is None:
             continue

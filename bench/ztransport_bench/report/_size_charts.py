@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from matplotlib.axes import Axes
@@ -13,6 +13,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis._sizes import Sweeps
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Scene
+from ztransport_bench.plan.settings import _shown_size
 from ztransport_bench.report import _size_tables, charts, style, words
 
 CAPTIONS = {
@@ -20,6 +21,12 @@ CAPTIONS = {
     st.P50: "Median latency against size",
     st.THROUGHPUT: "Throughput against size",
 }
+LEVEL_CAPTIONS = {
+    st.SERVER_CPU: "Server CPU time per message against size",
+    st.P50: "Median time per message against size",
+    st.THROUGHPUT: "Messages a second against size",
+}
+"""The captions of the figures themselves, if those of `CAPTIONS` show shares of plaintext's."""
 LABELS = {st.SERVER_CPU: "server CPU time", st.P50: "median latency", st.THROUGHPUT: "throughput"}
 REMARK = "A saturated or overloaded variant has no point."
 SPREAD = 0.02
@@ -28,13 +35,45 @@ CHARACTER_SHARE = 0.024
 """The share of the axis that one character of a size's label needs."""
 
 
+def by_caption(sizes: Sweeps) -> Iterator[tuple[str, Figure]]:
+    """Plot each metric, and beside it its shares. A share can fall while the cost itself rises."""
+    for metric, caption in CAPTIONS.items():
+        if _has_shares(sizes) and (figure := levels(sizes, metric)):
+            yield LEVEL_CAPTIONS[metric], figure
+        if figure := chart(sizes, metric):
+            yield caption, figure
+
+
+def side_by_side(runs: Sequence[Sweeps], metric: str) -> list[Figure | None]:
+    """Plot each run's own figures, on one scale."""
+    figures = [levels(sizes, metric) for sizes in runs]
+    panels = [figure.axes[0] for figure in figures if figure]
+    ends = [end for panel in panels for end in panel.dataLim.intervaly]
+    for panel in panels:
+        charts._latency_range(panel, min(ends) / charts.MARGIN, max(ends) * charts.MARGIN)
+    return figures
+
+
 def chart(sizes: Sweeps, metric: str) -> Figure | None:
     """Plot each variant's paired ratio to plaintext, or without those its own figure.
 
     Returns None if there is nothing to draw.
     """
+    return _chart(sizes, metric, is_relative=_has_shares(sizes))
+
+
+def levels(sizes: Sweeps, metric: str) -> Figure | None:
+    """Plot each variant's time or rate; None if there is nothing to draw."""
+    return _chart(sizes, metric, is_relative=False)
+
+
+def _has_shares(sizes: Sweeps) -> bool:
+    names = _size_tables.variants(sizes)
+    return st.PLAIN in names and len(names) > 1
+
+
+def _chart(sizes: Sweeps, metric: str, *, is_relative: bool) -> Figure | None:
     scenes, names = _size_tables.scenes(sizes, metric), _size_tables.variants(sizes)
-    is_relative = st.PLAIN in names and len(names) > 1
     names = [name for name in names if name != st.PLAIN] if is_relative else names
     value, width = _ratio if is_relative else _level, max(sizes) / min(sizes)
     curves = {
@@ -76,7 +115,7 @@ def _size_axis(panel: Axes, scenes: Mapping[int, Scene], metric: str) -> None:
     loads = {size: _size_tables.load(scene) for size, scene in scenes.items()}
     is_shared = len({*loads.values()}) == 1
     labels = {
-        size: _size_tables.span([size])
+        size: _shown_size(size)
         + (
             ""
             if is_shared
@@ -96,7 +135,7 @@ def _size_axis(panel: Axes, scenes: Mapping[int, Scene], metric: str) -> None:
 
 def _spaced(sizes: list[int]) -> Iterator[int]:
     """Yield the sizes whose labels do not overlap, from the largest."""
-    characters = max(len(_size_tables.span([size])) for size in sizes)
+    characters = max(len(_shown_size(size)) for size in sizes)
     factor = (sizes[-1] / sizes[0]) ** (CHARACTER_SHARE * characters)
     limit = float(sizes[-1])
     for size in reversed(sizes):
