@@ -38,8 +38,12 @@ class VirtualRun(runner._Run):
         )
         super().__init__(session, record, profile, self.lines.append, checks=self._unchecked)
         self.now, self.cold_s = 0.0, cold_s
-        monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: self.now))
+        clock = SimpleNamespace(monotonic=lambda: self.now, sleep=self._sleep)
+        monkeypatch.setattr(runner, "time", clock)
         self.measure(end=profile.duration_s)
+
+    def _sleep(self, seconds):
+        self.now += seconds
 
     def _unchecked(self, _):
         return [] if self.sustained_s else [("custom", "tls", RATE)]
@@ -50,7 +54,7 @@ class VirtualRun(runner._Run):
 
     def _start(self, generation):
         self.now += self._session.start_s
-        self._session.generation = generation
+        self._session.generation, self.started_at = generation, self.now
         self.processes.append(defaultdict(list))
 
     def _prepare(self):
@@ -103,6 +107,11 @@ def test_every_process_gets_the_users_rates_first_and_then_ascending_loads(setti
 def test_a_process_that_keeps_up_from_its_start_gets_only_one_probe(monkeypatch):
     run = VirtualRun(monkeypatch, variant="tls", blocks=2)
     assert run.unmeasured_s() == pytest.approx(3 * _warm_up.probe_s(RATE))
+
+
+def test_sustained_load_meets_a_timer_whose_period_is_its_length(monkeypatch):
+    run = VirtualRun(monkeypatch, variant="tls", blocks=2)
+    assert (run.sustained_s, run.now - run.started_at > 21) == (20, True)
 
 
 def test_a_slow_start_is_in_no_window(monkeypatch):

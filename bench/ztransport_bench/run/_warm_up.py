@@ -28,6 +28,7 @@ WARM_UP_S_MAX = 5.0
 """A server that is still slow after this time is not cold, and gets no more probes at that rate."""
 FAILURES_MAX = 2
 """All variants run the same code. If so many stayed slow and none kept up, no other is probed."""
+HEAD_START_SHARE, HEAD_START_S_MAX = 0.05, 1.0
 FIRST_ROUND = 1_000
 """The probes have arrival times of their own."""
 
@@ -39,6 +40,14 @@ Measure = Callable[[Asked], Sequence[Record]]
 def probe_s(rate: float) -> float:
     """Return the length of the first probe."""
     return min(PROBE_S_MAX, max(PROBE_S_MIN, PROBE_SENDS / rate))
+
+
+def head_start_s(load_s: float) -> float:
+    """Return how long a new process idles before sustained load of this length.
+
+    Its timers start with it, so a load of 20 s would end just before a pause that comes every 20 s.
+    """
+    return min(HEAD_START_S_MAX, HEAD_START_SHARE * load_s)
 
 
 def cells(schedule: Schedule) -> set[Cell]:
