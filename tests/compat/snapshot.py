@@ -10,17 +10,16 @@ import dataclasses
 import enum
 import inspect
 import json
-import os
 import pkgutil
 import re
 import subprocess
-import sys
 import typing
 from importlib import metadata
 from pathlib import Path
 
 import ztransport
-from tests.support import reference
+from tests.support import commands, reference
+from ztransport_bench.cli import PROGRAMS
 
 FILE = Path(__file__).with_name("api.jsonl")
 
@@ -32,13 +31,18 @@ def read():
 def help_of(command):
     """Return the full help of a command such as "$ ztransport broker"."""
     words = command.split()[2:]
-    separators = ["--", "--"] if words == ["bench", "contenders"] else []
-    program = [Path(sys.executable).with_name("ztransport"), *words, *separators]
-    variables = {**os.environ, "TYPER_USE_RICH": "0", "COLUMNS": "200"}
-    text = subprocess.check_output([*program, "--help"], env=variables, text=True)
-    if "--help-all" in text:
-        text = subprocess.check_output([*program, "--help-all"], env=variables, text=True)
-    return text
+    text = _output(*words, "--help")
+    return _output(*words, "--help-all") if "--help-all" in text else text
+
+
+def _output(*words):
+    if words[0] == "bench" and words[1] in PROGRAMS:  # These replace their process.
+        separators = ["--", "--"] if words[1] == "contenders" else []
+        program = [commands.EXECUTABLE, *words[:2], *separators, *words[2:]]
+        return subprocess.check_output(program, text=True)
+    done = commands.ztransport(*words)
+    done.check_returncode()
+    return done.stdout
 
 
 def command_entries(command):
