@@ -16,8 +16,6 @@ from functools import cache
 from importlib import metadata, resources
 from pathlib import Path
 
-import trio
-
 from ztransport_bench.host import _git
 
 PACKAGES = (
@@ -60,6 +58,8 @@ def built_with() -> dict[str, str]:
 
 def trio_fallbacks() -> list[str]:
     """Name the uses of Trio's internals for which ztransport falls back to the public API."""
+    import trio  # Reports import this module, and need no event loop.
+
     try:
         from ztransport._backends.trio import find_fallbacks
     except ImportError:  # an early release

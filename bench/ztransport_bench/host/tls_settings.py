@@ -6,10 +6,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding
-
 # scripts/proxies.py imports this module before the extension is built.
 if TYPE_CHECKING:
     import ztransport as zt
@@ -91,6 +87,11 @@ def certificate(chain_pem: bytes) -> dict[str, object]:
     The signature scheme is known without capturing a handshake: the run's CA has issued only this
     leaf, and TLS 1.3 allows one scheme per curve (RFC 8446 section 4.2.3).
     """
+    # Every measured process imports this module, and only the runner needs these.
+    from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.serialization import Encoding
+
     chain = x509.load_pem_x509_certificates(chain_pem)
     key = chain[0].public_key()
     assert isinstance(key, ec.EllipticCurvePublicKey)  # `issue` only makes ECDSA keys

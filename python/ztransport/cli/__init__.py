@@ -6,6 +6,7 @@ Exit code 0 is success, and 2 a usage or environment error, reported in one line
 
 from __future__ import annotations
 
+import gc
 import sys
 from pathlib import Path
 from typing import Annotated, Any
@@ -15,11 +16,9 @@ try:
     from typer.core import TyperCommand
 
     import ztransport as zt
-    from ztransport import serving
     from ztransport._checks import check_given
     from ztransport._compat.moved import NO_BENCH
     from ztransport.cli import audit as audit_commands
-    from ztransport.cli import members
     from ztransport.cli import tls as tls_commands
     from ztransport.cli._help import GroupedCommand
     from ztransport.cli._run import INTERRUPTED, MISTAKE, leave, new_app, run
@@ -74,22 +73,28 @@ def _ztransport(
 PASSED_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
 
 
+def _run_command(name: str, arguments: list[str]) -> None:
+    from ztransport import serving  # It loads Trio, which only commands with a node need.
+
+    serving.run_command(name, arguments)
+
+
 @app.command("broker", context_settings=PASSED_ON)
 def broker_command(context: typer.Context) -> None:
     """Queue and push messages, and handle requests."""
-    serving.run_command("broker", context.args)
+    _run_command("broker", context.args)
 
 
 @app.command("gateway", context_settings=PASSED_ON)
 def gateway_command(context: typer.Context) -> None:
     """Forward requests and streams to brokers."""
-    serving.run_command("gateway", context.args)
+    _run_command("gateway", context.args)
 
 
 @app.command("edge", context_settings=PASSED_ON)
 def edge_command(context: typer.Context) -> None:
     """Authenticate, authorize and audit gRPC calls."""
-    serving.run_command("edge", context.args)
+    _run_command("edge", context.args)
 
 
 class _Verbatim(TyperCommand):
@@ -103,7 +108,7 @@ class _Verbatim(TyperCommand):
 @app.command("request", cls=_Verbatim)
 def request_command(context: typer.Context) -> None:
     """Send one request and print its reply."""
-    serving.run_command("request", context.args)
+    _run_command("request", context.args)
 
 
 @app.command("members", cls=GroupedCommand)
@@ -163,6 +168,8 @@ def members_command(
     It joins as an observer and shows a live table, or one line per change if the output is not a
     terminal.
     """
+    from ztransport.cli import members
+
     check_given("--cluster", cluster)
     tls = None
     if certificate_chain is not None or private_key is not None or trust:
@@ -198,5 +205,9 @@ def bench_command(context: typer.Context) -> None:
 
 def main() -> None:
     """Run the command. An error becomes one line on standard error and an exit code."""
+    if sys.argv[1:2] == ["bench"]:
+        # Its imports, records and charts make many objects and little garbage. The measured
+        # processes keep Python's default.
+        gc.set_threshold(100_000)
     run(app, "ztransport", None)
     sys.exit(0)
