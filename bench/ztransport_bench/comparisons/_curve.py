@@ -20,8 +20,10 @@ def paragraphs(summary: Summary, sizes: Sweeps) -> list[str]:
     """Return the advice by range of sizes, the tables, and their caption."""
     tables = []
     for metric, title in METRICS.items():
-        headers, rows = _size_tables.table(sizes, metric)
-        tables.append(markdown._table([title, *headers[1:]], rows, text_columns=(0,)))
+        _, rows = _size_tables.table(sizes, metric)
+        sweep = sizes[min(sizes)]
+        headers = [_results._heading(sweep, name) for name in _size_tables.variants(sizes)]
+        tables.append(markdown._table([title, *headers], rows, text_columns=(0,)))
     remarks = ["CPU time is per request, and throughput in requests a second."]
     remarks.append(_size_tables.generator_limits(sizes))
     remarks += _results.doubts([costs for scene in scenes(sizes) for costs in scene.costs])

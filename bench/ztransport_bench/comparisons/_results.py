@@ -13,6 +13,7 @@ from ztransport_bench.analysis.intervals import INCONCLUSIVE, TIE
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import (
     _CLUSTER_DEEP,
+    _CLUSTER_REPLICATED,
     CLUSTER_JSON,
     CLUSTER_LARGE,
     CLUSTER_PUBLISH,
@@ -26,7 +27,6 @@ from ztransport_bench.report import (
     _added_costs,
     _capacities,
     _cores,
-    _large_requests,
     _recommendation,
     _workload_tables,
     conditions,
@@ -38,6 +38,8 @@ from ztransport_bench.report._added_costs import UNCLEAR
 EFFECTS = {SATURATED: "fills the servers' core with", OVERLOADED: "is too high for"}
 QUESTIONS = {
     "handler": (CLUSTER_JSON, "request", _answers.handler),
+    "large": (CLUSTER_LARGE, "request", _answers.large),
+    "replication": (_CLUSTER_REPLICATED, "request", _answers.replication),
     "publishing": (CLUSTER_PUBLISH, "message", _answers.publishing),
     "connections": (_workload_tables.CONNECT, "connection", _answers.connections),
 }
@@ -46,13 +48,24 @@ QUESTIONS = {
 
 def first_screen(summary: Summary) -> list[str]:
     """Return the README's paragraphs: the main variants, the verdict and the conditions."""
-    sweep, large = main_sweep(summary), sweep_of(summary, CLUSTER_LARGE)
-    names = [name for name in sweep.columns if name != st.MTLS]
-    at_size = _large_requests.sentences(large)
+    sweep = main_sweep(summary)
+    names = [name for name in sweep._shown if name != st.MTLS]
+    rows = _figures(sweep, names, deep(summary))
+    for workload in (CLUSTER_LARGE, _CLUSTER_REPLICATED):
+        if scene := sweep_of(summary, workload).stated:
+            title = _at_load(f"Server CPU, {_workload_tables.AT_A_RATE[workload]}", scene)
+            rows[f"{title}, µs"] = [_added(scene, name, st.SERVER_CPU) for name in names]
+    headers = ["", *(_heading(sweep, name) for name in names)]
+    table = markdown._table(headers, [[title, *cells] for title, cells in rows.items()], (0,))
     remarks = [*_load(sweep, "request"), *_machine(summary)]
     remarks += _disturbance(summary) if summary.throttled else ()
-    table = _table(sweep, names, deep(summary))
-    return [table, " ".join([_answers.cheapest(decide(summary)), *at_size]), " ".join(remarks)]
+    return [table, " ".join([_answers.cheapest(decide(summary)), *remarks])]
+
+
+def _heading(sweep: Sweep, variant: str) -> str:
+    return words.capitalised(
+        ": ".join(filter(None, [sweep._choice_of(variant), words.way(variant)]))
+    )
 
 
 def deep(summary: Summary) -> Scene | None:
@@ -72,6 +85,7 @@ def question(
 def captioned_table(sweep: Sweep, unit: str, more: Scene | None = None) -> list[str]:
     """Return a workload's table of all variants but the controls, and the caption below it."""
     names, remarks = [name for name in sweep.variants if name not in TWINS], [*_load(sweep, unit)]
+    names = sweep._by_choice(names)
     bound = [
         name
         for name in names
@@ -161,8 +175,15 @@ def doubts(rows: Sequence[st.Costs]) -> Iterator[str]:
 def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
     columns = {"Variant": [words.way(name) for name in names]}
     if sweep.is_cluster:
-        columns["Encrypts"] = [_hops(sweep, name) for name in names]
+        columns["Encrypts"] = [sweep._choice_of(name) or "nothing" for name in names]
     texts = range(len(columns))
+    columns |= _figures(sweep, names, more)
+    return markdown._table(list(columns), list(zip(*columns.values(), strict=True)), texts)
+
+
+def _figures(sweep: Sweep, names: Sequence[str], more: Scene | None) -> dict[str, list[str]]:
+    """Return a cell for each variant, by the title of the figure."""
+    columns = {}
     for title, scene, metric in (
         ("Server CPU", sweep.stated or sweep.closed, st.SERVER_CPU),
         ("Median latency", sweep.stated, st.P50),
@@ -174,7 +195,7 @@ def _table(sweep: Sweep, names: Sequence[str], more: Scene | None) -> str:
     for closed in filter(None, (sweep.closed, more)):
         title = _at_load("Throughput", closed)
         columns[title] = [_throughput(closed, name) for name in names]
-    return markdown._table(list(columns), list(zip(*columns.values(), strict=True)), texts)
+    return columns
 
 
 def _at_load(title: str, scene: Scene) -> str:
@@ -202,9 +223,3 @@ def _throughput(scene: Scene, variant: str) -> str:
     # The longer side of an interval, as ±, must not make a clear change look like none.
     is_clear = math.ceil(100 * words._reach(ratio)) < abs(round(100 * (ratio.median - 1)))
     return words.with_reach(ratio) if is_clear else words._range(ratio)
-
-
-def _hops(sweep: Sweep, variant: str) -> str:
-    if not sweep.is_encrypted(variant):
-        return "nothing"
-    return "first hop" if sweep.has_plaintext_inside(variant) else "both hops"

@@ -27,7 +27,9 @@ def main_record(record: Path) -> Path:
 def paragraphs(first: st.Summary, second: st.Summary) -> list[str]:
     """Return the table of both runs' CPU times and throughputs, and its caption."""
     sweeps = {"A": main_sweep(first), "B": main_sweep(second)}
-    names = [name for name in sweeps["A"].columns if name != st.MTLS]
+    names = [
+        name for name in sweeps["A"]._shown if name != st.MTLS and name in sweeps["B"].variants
+    ]
     columns = {"Variant": [words.way(name) for name in names]}
     for letter, sweep in sweeps.items():
         if scene := sweep.stated:
@@ -39,4 +41,7 @@ def paragraphs(first: st.Summary, second: st.Summary) -> list[str]:
             columns[title] = [_results._throughput(scene, name) for name in names]
     table = markdown._table(list(columns), list(zip(*columns.values(), strict=True)), (0,))
     other = conditions.processor(second.manifest["environment"])
-    return [table, f"A is the run above, and B ran on one {other}. {_results.origin(second)}"]
+    return [
+        table,
+        f"A is the run for small messages, and B ran on one {other}. {_results.origin(second)}",
+    ]

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from ztransport_bench.analysis import _reasons, intervals
 from ztransport_bench.analysis.decision import Capacity, Decision, Evidence
 from ztransport_bench.analysis.sweep import Sweep
-from ztransport_bench.report import _remedies, _sustained_load, words
+from ztransport_bench.report import _remedies, _sustained_load, _workload_tables, words
 from ztransport_bench.report.words import UNKNOWN, Grid
 
 UNCLEAR = {
@@ -100,7 +100,8 @@ def table(decision: Decision) -> Grid:
         headers = ["capacity in short windows", "share (95 %)", f"{sweep.noun}/s", "limited by"]
     elif sweep._steps:
         headers = ["capacity in short windows", f"{sweep.noun}/s, at least"]
-    return Grid(headers, [[words.way(name), *_row(decision, name)] for name in decision.capacity])
+    names = sweep._by_choice(decision.capacity)
+    return Grid(headers, [[words.way(name), *_row(decision, name)] for name in names])
 
 
 def _row(decision: Decision, variant: str) -> list[str]:
@@ -127,10 +128,10 @@ def remark(sweep: Sweep) -> str:
 
 def p99_by_rate(evidence: Evidence) -> Grid:
     """Tabulate the p99 of all requests in the short windows, with a row for each offered rate."""
-    names = [name for name in evidence.sweep.columns if name in evidence.trials]
+    names = [name for name in evidence.sweep._shown if name in evidence.trials]
     rows = {scene.rate: dict.fromkeys(names, UNKNOWN) for scene in evidence.sweep.rates}
     for name in names:
         for trial in evidence.trials[name].short:
             rows[trial.rate][name] = words.reason(trial.fault) or words.duration(trial.tail.p99_us)
-    headers = ["p99 in short windows at", *map(words.heading, names)]
+    headers = ["p99 in short windows at", *_workload_tables.headings(evidence.sweep, names)]
     return Grid(headers, [[f"{rate:,.0f}/s", *row.values()] for rate, row in rows.items()])

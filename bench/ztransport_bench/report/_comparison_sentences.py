@@ -9,7 +9,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis._reasons import CHEAPER, SATURATED
 from ztransport_bench.analysis.statistics import Comparison, Scene, Summary
 from ztransport_bench.analysis.sweep import Sweep, main_sweep, paired
-from ztransport_bench.plan.variants import EDGE
+from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS
 from ztransport_bench.report import words
 
 __all__ = ["of_grpc", "sentence", "sentences"]
@@ -29,13 +29,14 @@ def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.SERVER_CPU, st.P50)) ->
         return _of_targets(sweep, (st.P50, st.P99) if at_rate else ())
     single, pair = sweep.proxies
     pair_counterpart = st.MTLS if pair and pair.startswith(st.PROXY_MTLS) else st.TLS
+    pair_counterpart = sweep.best(GATEWAY_TLS) or pair_counterpart
     first = sweep.best(st.TLS) or sweep.best(st.MTLS) or single or pair or st.TLS
     # Only the first sentence that mentions a proxy says whether the proxy shared the server's core.
     shared = ", which shares one core with the server" if sweep.proxy_shares_core else ""
     pair_name = f"a pair of {words.proxy(pair or '')}{'' if single else shared}"
     wanted = [
         ("plaintext", first, st.PLAIN, at_rate),
-        (_proxy(sweep, single or "") + shared, st.TLS, single, at_rate),
+        (_proxy(sweep, single or "") + shared, sweep.best(GATEWAY_TLS) or st.TLS, single, at_rate),
         (pair_name, pair_counterpart, pair, ()),
         (f"the {words.way(sweep.mesh or '')}", st.TLS, sweep.mesh, at_rate),
         ("the edge, which also checks and audits each call", st.TLS, EDGE, ()),

@@ -1,0 +1,258 @@
+"""A cluster's answer is two choices between equals, and TLS in the gateway changes no gate."""
+
+import itertools
+import pickle
+from pathlib import Path
+
+import pytest
+
+from tests.support.bench_runs import manifest, window
+from ztransport_bench import report
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.decision import as_json, decide
+from ztransport_bench.analysis.record import Run
+from ztransport_bench.comparisons import update_docs
+from ztransport_bench.host.placement import assigned
+from ztransport_bench.job import Job
+from ztransport_bench.plan.settings import Settings
+from ztransport_bench.report import _check, answer, charts, compare, page
+
+GATEWAY, NGINX, MESH = "gateway-tls", "proxy-tls:nginx", "proxy-sidecars:nginx"
+ECHO, RATE, BUDGET_S = "cluster-echo", 1_000, 0.005
+CPU_US = {"plain": 100, GATEWAY: 110, "tls": 125, "mtls": 125, NGINX: 170, MESH: 280}
+CHEAP_PROXY = CPU_US | {"tls": 220, "mtls": 220}
+EVERY_HOP = ("tls", "mtls", MESH)
+OTHERS = {"cluster-64k": 400, "cluster-replicated": 1_000}
+
+
+def measured(name, block, rate, us, ms=1, work=ECHO, seconds=0.2):
+    own = {"costs": {"broker": us}, "latencies_ns": [ms * 10**6] * 200, "workload": work}
+    own |= {"load": "open" if rate else "closed", "count": round(seconds * (rate or 1e6 / us))}
+    facts = {"rate_asked": rate, "generation": block, "in_flight": None if rate else 64}
+    return window(name, block, **own) | facts | {"seconds": seconds, "seconds_asked": seconds}
+
+
+def sustained(name, ms=1, rate=RATE):
+    return measured(name, 5, rate, CPU_US[name], ms, seconds=20) | {"unbroken": True}
+
+
+def run_of(costs=CPU_US, *more, slow=(), rates=(RATE,), others=(), is_named=False, **facts):
+    """A cluster's run. The `slow` variants miss the budget at the last of the `rates`."""
+    loads = [(ECHO, rate) for rate in (*rates, None)]
+    loads += [(work, rate) for work in others for rate in (OTHERS[work], None)]
+    windows = []
+    for block, (work, rate), name in itertools.product(range(6), loads, costs):
+        us = costs[name] * (1 if name == "plain" else 1.01 ** (-1) ** block)
+        ms = 9 if name in slow and rate == rates[-1] else 1
+        windows.append(measured(name, block, rate, us, ms, work))
+    works = [ECHO, *others]
+    made = manifest(costs, works, blocks=6) | {"complete": True, "p99_budget_s": BUDGET_S} | facts
+    (placed,) = assigned([0, 1], lambda core: {core}, is_cluster=True)
+    made["scenario"] |= {"cluster": works, "cluster_placement": placed, "rates_asked": [*rates]}
+    made["scenario"]["advisory"] = [] if is_named else [name for name in costs if name == GATEWAY]
+    return Run(Path("made"), made, [*windows, *more])
+
+
+def summary_of(*arguments, **options):
+    return statistics.summarise(run_of(*arguments, **options))
+
+
+def check(summary):
+    return _check.of(summary, None)[0]
+
+
+def without(*names):
+    return {name: us for name, us in CPU_US.items() if name not in names}
+
+
+def test_each_choice_has_its_cheapest_variant():
+    decision = decide(summary_of())
+    assert (decision.recommended, decision.first_hop) == (("tls",), (GATEWAY,))
+    assert GATEWAY not in {**decision.ruled_out, **decision.inconclusive}
+    assert as_json(decision)["first_hop"] == [GATEWAY]
+    assert decide(summary_of(CPU_US | {GATEWAY: 200})).first_hop == (NGINX,)
+    assert decide(summary_of(slow=[GATEWAY])).first_hop == (NGINX,)
+
+
+def test_a_proxy_has_no_choice_of_its_own_without_tls_in_the_gateway():
+    summary = summary_of(without(GATEWAY))
+    assert decide(summary).first_hop == ()
+    assert "Plaintext from gateway to broker: TLS at nginx." in str(answer.of(summary))
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_variant_for_the_first_hop_does_not_win_by_cpu_time(is_named):
+    decision = decide(summary_of(CHEAP_PROXY, is_named=is_named))
+    assert decision.recommended == ("tls",)
+    assert decision.ruled_out[NGINX].cause == "plaintext inner hop"
+    assert (GATEWAY in decision.ruled_out) == is_named
+
+
+def test_a_variant_for_the_first_hop_does_not_win_by_capacity():
+    decision = decide(summary_of(slow=EVERY_HOP, rates=(RATE, 2 * RATE)))
+    assert decision.capacity[NGINX].rate > decision.capacity["tls"].rate
+    assert (decision.recommended, decision.first_hop) == (("tls",), (GATEWAY,))
+
+
+def test_if_only_variants_for_the_first_hop_fit_the_text_has_one_advice():
+    summary = summary_of(CPU_US, sustained(NGINX), slow=EVERY_HOP)
+    found = answer.of(summary)
+    assert (found.decision.recommended, found.decision.first_hop) == ((NGINX,), (GATEWAY,))
+    assert found.recommendation.startswith("Use TLS in the gateway with plaintext behind it.")
+    assert "With TLS at nginx, the p99 stays within 5.0 ms." in found.recommendation
+    assert "If " not in found.recommendation
+    assert check(summary) == "passed"
+
+
+@pytest.mark.parametrize(("is_named", "result"), [(False, "failed"), (True, "passed")])
+def test_a_check_judges_tls_in_the_gateway_only_if_it_is_named(is_named, result):
+    summary = summary_of(slow=[*EVERY_HOP, NGINX], is_named=is_named)
+    assert check(summary) == result
+    assert "TLS in the gateway" in answer.of(summary).recommendation
+    assert "No encrypted variant" not in answer.of(summary).recommendation
+
+
+@pytest.mark.parametrize(("is_named", "result"), [(False, "passed"), (True, "failed")])
+def test_its_lost_messages_fail_a_check_only_if_it_is_named(is_named, result):
+    run = run_of(is_named=is_named)
+    lossy = next(one for one in run.windows if one["variant"] == GATEWAY)
+    lossy |= {"errors": {"connection lost": 1}, "sent": lossy["count"] + 1}
+    assert check(statistics.summarise(run)) == result
+
+
+def test_the_cheapest_proxy_gets_sustained_load_after_the_choice_for_every_hop_has_failed():
+    def due(*loads):
+        return [name for name, _ in decide(summary_of(CHEAP_PROXY, *loads))._evidence.to_check]
+
+    failed = sustained("tls", ms=9)
+    assert due() == ["tls"]
+    assert due(sustained("tls")) == []
+    assert due(failed) == [NGINX]
+    assert due(failed, sustained(NGINX, ms=9)) == []
+    assert check(summary_of(CHEAP_PROXY, failed, sustained(NGINX, ms=9))) == "failed"
+    summary = summary_of(CHEAP_PROXY, failed, sustained(NGINX))
+    assert (decide(summary).recommended, decide(summary).sustained_rate) == ((NGINX,), RATE)
+    assert check(summary) == "passed"
+
+
+def test_a_search_for_capacity_turns_to_the_proxy_when_no_rate_is_left_for_every_hop():
+    rates = (RATE, 2 * RATE)
+    failed = [sustained("tls", ms=9, rate=rate) for rate in rates]
+    assert decide(summary_of(CPU_US, failed[1], rates=rates))._evidence.to_check == [("tls", RATE)]
+    decision = decide(summary_of(CPU_US, *failed, rates=rates))
+    assert decision._evidence.to_check == [(NGINX, 2 * RATE)]
+    summary = summary_of(CPU_US, *failed, sustained(NGINX, rate=2 * RATE), rates=rates)
+    assert (decide(summary).recommended, decide(summary).sustained_rate) == ((NGINX,), 2 * RATE)
+    assert check(summary) == "passed"
+
+
+@pytest.mark.parametrize("rates", [(RATE,), (RATE // 2, RATE)])
+def test_a_proxys_sustained_pass_in_an_earlier_record_stays_a_pass(rates):
+    costs = {name: us for name, us in CHEAP_PROXY.items() if name != GATEWAY}
+    summary = summary_of(costs, sustained(NGINX), rates=rates)
+    decision = decide(summary)
+    assert (decision.recommended, decision.sustained_rate) == ((NGINX,), RATE)
+    assert decision.inconclusive["tls"].cause == "no sustained load"
+    assert check(summary) == "passed"
+
+
+def test_a_target_may_have_the_variants_name():
+    run = run_of({"direct": 100, GATEWAY: 110}, slow=["direct"], is_named=True)
+    run.manifest["scenario"]["targets"] = [{"name": "direct"}, {"name": GATEWAY}]
+    summary = statistics.summarise(run)
+    assert check(summary) == "failed"
+    assert decide(summary).first_hop == ()
+    assert GATEWAY in str(answer.of(summary))
+    assert "TLS in the gateway" not in str(answer.of(summary))
+
+
+@pytest.mark.parametrize(("is_named", "is_missing"), [(False, False), (True, True)])
+def test_compare_misses_the_variant_only_if_the_baseline_named_it(is_named, is_missing):
+    baseline, later, earlier = run_of(is_named=is_named), *(run_of(without(GATEWAY)) for _ in "ab")
+    del earlier.manifest["scenario"]["advisory"]
+    assert ("missing" in str(compare.of(baseline, later, threshold=10))) == is_missing
+    assert "missing" not in str(compare.of(baseline, earlier, threshold=10))
+
+
+def planned(**settings):
+    return Job(Settings(pattern="cluster", rate=2_000, **settings), "").profile.resolved({})
+
+
+@pytest.mark.parametrize("without", [["plain"], ["tls", "mtls", "relay"]])
+def test_the_variant_is_not_added_to_a_run_with_nothing_to_compare_it_with(without):
+    assert GATEWAY in planned().variants
+    assert GATEWAY not in planned(without=without).variants
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("duration", "is_added"), [("30s", False), ("1h", True)])
+def test_a_duration_adds_the_variant_only_if_time_is_left(duration, is_added):
+    plan, released = planned(duration=duration), planned(duration=duration, without=[GATEWAY])
+    assert (GATEWAY in plan.variants) == is_added
+    assert (plan._without_advisory().variants, plan.blocks) == (released.variants, released.blocks)
+
+
+@pytest.fixture(scope="module")
+def default():
+    run = run_of(others=OTHERS, p99_budget_s=None)
+    return run, statistics.summarise(run)
+
+
+def test_the_first_screen_has_two_advices_and_a_pair_of_columns_for_each(default):
+    found = answer.of(default[1])
+    assert found.recommendation.startswith("If every hop must be encrypted, use TLS in the proc")
+    assert "The nginx mesh adds 180" in found.recommendation
+    assert "If the network behind the gateway is private, end TLS in the gateway. That adds 10" in (
+        found.recommendation
+    )
+    lines = str(found).splitlines()
+    (choices,) = (place for place, line in enumerate(lines) if "first hop only" in line)
+    above, headers = lines[choices : choices + 2]
+    assert headers.split()[-5:] == ["plaintext", "processes", "mesh", "gateway", "nginx"]
+    assert headers.index("plaintext") < above.index("every hop") < headers.index("mesh")
+    assert headers.index("mesh") < above.index("first hop only")
+    assert any(line.startswith("3 brokers at 1,000/s") for line in lines)
+    assert any(line.startswith("Mutual TLS adds 25") for line in lines)
+    assert max(map(len, lines)) <= 80
+    assert str(pickle.loads(pickle.dumps(found))) == str(found)
+
+
+def test_the_released_tables_keep_mutual_tls_and_their_order(default):
+    table, _, others = report.key_grids(default[1])
+    assert others.headers[1:] == ["plaintext", "TLS", "mutual TLS", "TLS at nginx", "nginx mesh"]
+    assert [row[0] for row in table.rows][-3:] == [
+        "TLS at nginx",
+        "nginx mesh",
+        "TLS in the gateway",
+    ]
+
+
+@pytest.mark.slow
+def test_the_page_and_its_charts_group_the_variants_by_choice(default):
+    panel = charts.added(answer.main_sweep(default[1])).axes[0]
+    assert [label.get_text() for label in panel.get_yticklabels()] == [
+        *("every hop", "TLS in the process", "mutual TLS", "nginx mesh"),
+        *("first hop only", "TLS in the gateway", "TLS at nginx"),
+    ]
+    text = page.render(*default)
+    assert 'colspan="2">every hop</th><th scope="colgroup" colspan="2">first hop only' in text
+    assert (
+        '<h3>If the network behind the gateway is private</h3><p class="muted">TLS in the gate'
+        in text
+    )
+
+
+def test_every_figure_of_the_readme_has_its_table_on_the_results_page(default):
+    run, _ = default
+    run.manifest["environment"] |= {"commit": "abcdef0"}
+    sections = update_docs._sections_of_run(Path("new"), statistics.summarise(run))
+    (_, readme), *others = sections
+    results = "\n".join(text for _, text in others)
+    headers, _, *rows = (line.split("|")[1:-1] for line in readme.splitlines() if "|" in line)
+    assert [header.strip() for header in headers[2:]] == [
+        *("Every hop: TLS in the process", "Every hop: nginx mesh"),
+        *("First hop only: TLS in the gateway", "First hop only: TLS at nginx"),
+    ]
+    assert rows[-1][0].strip() == "Server CPU, 3 brokers at 1,000/s, µs"
+    assert all(f" {cell.strip()} |" in results for row in rows for cell in row[1:])
+    assert "TLS in the gateway is cheapest if the network behind the gateway" in readme
