@@ -1,13 +1,16 @@
 """Admits one interpreter in each process, which may be a subinterpreter, as under mod_wsgi.
 
 The check is here, and not in the extension's initialization, which Python may skip in a further
-interpreter.
+interpreter. A subinterpreter cannot end before its threads, so this module also finds ours.
 """
 
 from __future__ import annotations
 
 import _thread
 import importlib
+import threading
+import time
+import weakref
 from typing import Final
 
 from ztransport._ztransport import claim_interpreter
@@ -18,6 +21,11 @@ SECOND_INTERPRETER: Final = (
     "WSGIProcessGroup, and also set WSGIApplicationGroup %{GLOBAL}. With only the last setting, "
     "one application may run with another's configuration"
 )
+
+THREAD_NAMES: Final = ("ztransport", "ztransport-log", "ztransport-handler", "ztransport-resolver")
+
+BARE_THREADS_SECONDS: Final = 1.0
+"""How long `own_threads` waits for threads that are still starting another."""
 
 
 def _is_main() -> bool:
@@ -35,3 +43,32 @@ if claim_interpreter() is False:  # The manual is built with a stub, which retur
 
 IS_SUBINTERPRETER: Final = not _is_main()
 """Python aborts the process if a subinterpreter ends before its threads, even daemon threads."""
+
+
+class _Token:
+    """The argument of a bare thread, which frees it only after its last Python code."""
+
+
+_tokens: Final[set[weakref.ref[_Token]]] = set()
+
+
+def bare_thread_token() -> object:
+    """Return the argument for a thread of `_thread`, which `threading` does not list."""
+    token = _Token()
+    _tokens.add(weakref.ref(token, _tokens.discard))
+    return token
+
+
+def own_threads() -> list[threading.Thread]:
+    """Wait for the bare threads to end, and return the library's other threads."""
+    ends_at = time.monotonic() + BARE_THREADS_SECONDS
+    while _tokens and time.monotonic() < ends_at:
+        time.sleep(0.001)
+    others = (one for one in threading.enumerate() if one is not threading.current_thread())
+    return [one for one in others if one.name in THREAD_NAMES and one.is_alive()]
+
+
+def join_own_threads() -> None:
+    """Wait for the handlers that outlast their drain: a subinterpreter cannot end before."""
+    for thread in own_threads():
+        thread.join()
