@@ -36,7 +36,7 @@ def serving_keys(host="127.0.0.1"):
     [
         ("127.0.0.1", False, False),
         ("localhost", True, False),
-        ("127.0.0.2", True, False),
+        ("127.0.0.2", False, False),
         ("login.invalid", True, True),
     ],
 )
