@@ -1,4 +1,4 @@
-"""Renders the options of the commands, from their help."""
+"""Renders the commands and their options, from their help."""
 
 import contextlib
 import io
@@ -26,8 +26,8 @@ def _output(*words: str) -> str:
     return output.getvalue()
 
 
-def _sections(*command: str) -> Iterator[nodes.section]:
-    """Yield the full help of a command, or those of its subcommands."""
+def _helps(*command: str) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Yield a command with its full help, or else each of its subcommands."""
     text = _output(*command, "--help")
     if "--help-all" in text:
         text = _output(*command, "--help-all")
@@ -36,11 +36,28 @@ def _sections(*command: str) -> Iterator[nodes.section]:
     )
     for name in subcommands:
         if (*command, name) not in LEFT_OUT:
-            yield from _sections(*command, name)
+            yield from _helps(*command, name)
     if not subcommands:
-        title = nodes.title(text=" ".join(["ztransport", *command]))
-        block = nodes.literal_block(text, text, language="text")
-        yield nodes.section("", title, block, ids=["-".join(command)])
+        yield command, text
+
+
+def _section(command: tuple[str, ...], text: str) -> nodes.section:
+    title = nodes.title(text=" ".join(["ztransport", *command]))
+    block = nodes.literal_block(text, text, language="text")
+    return nodes.section("", title, block, ids=["-".join(command)])
+
+
+class CommandTable(SphinxDirective):
+    """Inserts each command with the first paragraph of its help, in a Markdown page."""
+
+    def run(self) -> list[nodes.Node]:
+        """Return the table."""
+        self.env.note_reread()
+        lines = ["| Command | Purpose |", "|---|---|"]
+        for command, text in _helps():
+            purpose = " ".join(text.split("\n\n")[1].split())
+            lines.append(f"| `ztransport {' '.join(command)}` | {purpose} |")
+        return self.parse_text_to_nodes("\n".join(lines))
 
 
 class CommandHelp(SphinxDirective):
@@ -51,9 +68,10 @@ class CommandHelp(SphinxDirective):
     def run(self) -> list[nodes.Node]:
         """Return one section per command."""
         self.env.note_reread()
-        return list(_sections(*self.arguments))
+        return [_section(*one) for one in _helps(*self.arguments)]
 
 
 def setup(app: Sphinx) -> None:
-    """Register the directive."""
+    """Register the directives."""
+    app.add_directive("command-table", CommandTable)
     app.add_directive("command-help", CommandHelp)

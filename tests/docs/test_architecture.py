@@ -1,15 +1,20 @@
-"""The files, functions and constants that the architecture page names exist."""
+"""The files, functions and constants that the architecture page names exist.
+
+The benchmark describes its own path in its package's docstring, which is checked too.
+"""
 
 import functools
 import re
 
 import pytest
 
+import ztransport_bench
 from tests.support import tree
 
-PAGE = tree.text_of("docs/internals/architecture.md")
+PAGE = tree.text_of("docs/internals/architecture.md") + ztransport_bench.__doc__
 NAMES = sorted(set(re.findall(r"`([^`\s]+)`", PAGE)))
 STEPS = re.findall(r"^\| \d+ \|.*\| (.+) \| (.+) \|$", PAGE, re.MULTILINE)
+STEPS += re.findall(r"^\d+\. (\S+) in (\S+):", PAGE, re.MULTILINE)
 
 
 @functools.cache

@@ -22,18 +22,45 @@ if TYPE_CHECKING:
 Sample: TypeAlias = tuple[str, tuple[str, ...], float]
 
 METRICS: Final = {
-    "ready": ("1 while the edge is ready for calls", ()),
-    "upstream_up": ("1 while an upstream is reachable and healthy", ("upstream",)),
-    "upstream_token_expiry_timestamp_seconds": ("When the edge's own token expires", ()),
-    "certificate_expiry_timestamp_seconds": ("When a certificate expires", ("certificate",)),
+    "ready": ("1 while the edge is ready for calls, and `/readyz` is 200", ()),
+    "upstream_up": (
+        "1 while an upstream is reachable and healthy. If none is, they may still get calls",
+        ("upstream",),
+    ),
+    "upstream_token_expiry_timestamp_seconds": (
+        "When the token of `--upstream-authorization` expires, if it is a JWT",
+        (),
+    ),
+    "certificate_expiry_timestamp_seconds": (
+        "When the edge's own `server`, `client` or `upstream` certificate expires",
+        ("certificate",),
+    ),
     "audit_failing": ("1 while the audit log cannot be written", ()),
     "audit_failures_total": ("Attempts to write or sign the audit log that failed", ()),
-    "audit_lines_dropped_total": ("Audit lines that were not written", ("reason",)),
+    "audit_lines_dropped_total": (
+        (
+            "Audit lines that could not be written (`lost`), refused calls without a line "
+            "(`omitted`), and lines missing from the copy (`stdout`)"
+        ),
+        ("reason",),
+    ),
     "token_requests_total": ("Requests to the token endpoint, by HTTP status", ("status",)),
-    "key_fetches_total": ("Fetches of a provider's keys", ("issuer", "result")),
-    "directory_checks_total": ("Checks at the LDAP directory", ("directory", "result")),
+    "key_fetches_total": (
+        "Fetches of a provider's keys that are `done` or have `failed`",
+        ("issuer", "result"),
+    ),
+    "directory_checks_total": (
+        (
+            "Checks of passwords and settings at the LDAP directory that are `done` or have "
+            "`failed`. A wrong password counts as `done`"
+        ),
+        ("directory", "result"),
+    ),
     "file_reloads_total": (
-        "Changes of a watched file that were loaded, or failed",
+        (
+            "Reloads of the rules, users, token keys and upstream token that are `done` or have "
+            "`failed`. Certificates are counted with the reloads of TLS"
+        ),
         ("file", "result"),
     ),
     "file_reload_failing": (
