@@ -6,6 +6,7 @@ import datetime
 import json
 import subprocess
 import sys
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,6 +15,8 @@ import trio
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from typer.testing import CliRunner, Result
 
 import ztransport as zt
@@ -21,6 +24,7 @@ from tests.support.commands import problems, run
 from tests.support.openssl import needs_openssl, shell
 from ztransport import cli
 from ztransport.certs import Authority, create_authority, load_authority
+from ztransport.cli.tls_check import Choices, check, has_errors
 
 TIMEOUT_S = 60
 
@@ -193,6 +197,53 @@ def test_tls_check_reports_an_unknown_algorithm(tmp_path: Path) -> None:
     key = "-newkey ec -pkeyopt ec_paramgen_curve:prime239v1 -nodes -keyout a.key"
     shell(f"openssl req -x509 {key} -subj /CN=a -out a.pem", tmp_path)
     assert "of an unknown kind" in run("tls", "check", tmp_path / "a.pem").stdout
+
+
+def leaf_with(authority, *extensions):
+    """Return a leaf in DER that has only a name and these extensions."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
+    issuer = authority._certificate.subject
+    builder = x509.CertificateBuilder(
+        issuer, x509.Name([]), key.public_key(), 1, now - day, now + 99 * day
+    )
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier("spiffe://c/a")])
+    for extension in (names, *extensions):
+        builder = builder.add_extension(extension, critical=True)
+    return builder.sign(authority._key, hashes.SHA256()).public_bytes(Encoding.DER)
+
+
+def key_usage(*, signs=True, issues=False):
+    return x509.KeyUsage(signs, False, True, False, False, issues, False, False, False)
+
+
+ROLES = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+LEAVES = {
+    "sound": ([ROLES, key_usage()], set()),
+    "no roles": ([key_usage()], {"strict"}),
+    "one role": (
+        [x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), key_usage()],
+        {"spiffe"},
+    ),
+    "no key usage": ([ROLES], {"strict", "spiffe"}),
+    "may not sign": ([ROLES, key_usage(signs=False)], {"strict", "spiffe"}),
+    "may issue": ([ROLES, key_usage(issues=True)], {"spiffe"}),
+}
+
+
+@pytest.mark.parametrize("name", LEAVES)
+def test_tls_check_of_a_lone_leaf_fails_under_the_profiles_whose_nodes_refuse_it(
+    name, authority, tmp_path
+):
+    extensions, refusing = LEAVES[name]
+    (leaf := tmp_path / "leaf.der").write_bytes(leaf_with(authority, *extensions))
+    for profile in ("standard", "strict", "spiffe", "zeebe", "grpcio"):
+        assert has_errors(check([str(leaf)], Choices(profile))) == (profile in refusing), profile
+        allowed = ("spiffe://c/a",)
+        trust = (authority.certificate_pem,)
+        peer = zt.TLSConfig(trust=trust, profile=profile, allowed_identities=allowed).load()
+        with pytest.raises(zt.WrongKeyUsage) if profile in refusing else nullcontext():
+            peer.verify_chain([leaf.read_bytes()])
 
 
 async def checked(address: str, *options: str | Path) -> Result:

@@ -244,6 +244,7 @@ def assert_explains(text, row):
     assert re.search(row.cause, text), text
     assert re.search(row.advice, text), text
     assert not DEBUG_TEXT.search(text), text
+    assert not re.search("; .*; correct it", text), text
 
 
 @pytest.mark.parametrize("name", ROWS)

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use ztransport_tls::{
-    CertificatePeriod, ClientAuth, Options, Password, Profile, Session, Source, TrustSource,
+    CertificatePeriod, ClientAuth, Finding, Options, Password, Profile, Session, Source,
+    TrustSource,
 };
 
 use crate::errors;
@@ -123,11 +124,31 @@ impl Material {
             .map_err(|error| errors::tls(given.py(), &error))
     }
 
+    /// Return the cause, detail and remedy of each defect of a certificate at ``now``, and whether
+    /// the profile refuses it.
+    #[staticmethod]
+    fn _inspect(
+        py: Python<'_>,
+        der: &[u8],
+        is_leaf: bool,
+        profile: &str,
+        now: u64,
+    ) -> PyResult<Vec<(&'static str, String, &'static str, bool)>> {
+        let found = ztransport_tls::inspect(der, is_leaf, profile_named(py, profile)?, now);
+        let fields = |one: Finding| (one.cause, one.detail, one.remedy, one.is_refused);
+        Ok(found.into_iter().map(fields).collect())
+    }
+
     /// Verify a chain of DER certificates, and raise the error that a handshake would.
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn verify_chain(&self, py: Python<'_>, chain: Vec<Vec<u8>>) -> PyResult<()> {
-        let verified = self.inner.verify_chain(&chain);
-        verified.map_err(|error| errors::tls(py, &error))
+        let Err(error) = self.inner.verify_chain(&chain) else {
+            return Ok(());
+        };
+        let raised = errors::tls(py, &error);
+        raised.value(py).setattr("cause", error.cause())?;
+        raised.value(py).setattr("remedy", error.remedy())?;
+        Err(raised)
     }
 
     /// Read the CRLs again, and return a copy that also has the valid new ones, if there are any.

@@ -14,8 +14,9 @@ use x509_cert::ext::pkix::{
 };
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
+use crate::defect::Defect;
 use crate::distinguished_name;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::unreadable;
 
 const ID_KP_SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
@@ -31,6 +32,8 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
+    pub(crate) const ALL: [Self; 2] = [Self::Server, Self::Client];
+
     /// The extended key usage that webpki must require for this role.
     pub(crate) fn key_usage(self) -> webpki::KeyUsage {
         match self {
@@ -116,6 +119,11 @@ impl Certificate {
 
     /// Fails unless `time` is within the validity period, both ends included.
     pub(crate) fn check_validity(&self, time: UnixTime) -> Result<(), Error> {
+        self.validity_defect(time)
+            .map_or(Ok(()), |defect| Err(defect.into()))
+    }
+
+    pub(crate) fn validity_defect(&self, time: UnixTime) -> Option<Defect> {
         let validity = self.fields().validity();
         if time < self.not_before() {
             let detail = format!(
@@ -123,16 +131,10 @@ impl Certificate {
                 validity.not_before,
                 self.subject()
             );
-            return Err(Error::with_detail(
-                ErrorKind::CertificateNotYetValid,
-                detail,
-            ));
+            return Some(Defect::NotYetValid(detail));
         }
-        if time > self.not_after() {
-            let detail = format!("at {}, issued for {}", validity.not_after, self.subject());
-            return Err(Error::with_detail(ErrorKind::CertificateExpired, detail));
-        }
-        Ok(())
+        let detail = || format!("at {}, issued for {}", validity.not_after, self.subject());
+        (time > self.not_after()).then(|| Defect::Expired(detail()))
     }
 
     /// Whether the extended key usage includes `purpose`; `None` if the extension is absent. A
@@ -289,7 +291,7 @@ pub(crate) struct Presented<'a> {
 }
 
 pub(crate) fn malformed() -> Error {
-    Error::with_detail(ErrorKind::BadCertificate, "it is malformed")
+    Defect::Malformed.into()
 }
 
 /// The certificate's subject as text for error messages. Also works on some certificates that

@@ -5,6 +5,7 @@ use rustls::pki_types::CertificateDer;
 use x509_cert::der::{Decode, Encode, Header, Reader, SliceReader};
 
 use crate::config::{Password, Source};
+use crate::defect::Defect;
 use crate::error::Error;
 use crate::key_store::open_store;
 use crate::pem::{self, Section};
@@ -17,10 +18,6 @@ const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
 const IGNORED_SETTINGS: &str = "holds a TRUSTED CERTIFICATE whose trust settings are ignored, so \
      trusting it admits both clients and servers; remove it if they should restrict it, or else \
      strip them with openssl x509 -in FILE";
-const PKCS7: &str = "is a PKCS#7 bundle (.p7b), which is not supported; convert it with openssl \
-     pkcs7 -print_certs -in FILE, adding -inform DER if it is binary";
-const PKCS7_SECTION: &str = "holds a PKCS#7 bundle (.p7b), which is not supported and is left out; \
-     save that section alone, and convert it with openssl pkcs7 -print_certs -in FILE";
 const TRAILING_BYTES: &str = "is a DER certificate with more bytes after it, such as a line break; \
      convert it with openssl x509 -inform DER -in FILE";
 const EMPTY_DER_SEQUENCE: &[u8] = &[0x30, 0];
@@ -36,7 +33,7 @@ pub(crate) fn read(
     select: Select,
 ) -> Result<Selection, Error> {
     if is_pkcs7(&content.bytes) {
-        return Err(content.error(PKCS7));
+        return Err(content.error(Defect::Pkcs7.explained()));
     }
     let found = parse(&content.bytes, password, select).map_err(|reason| content.error(reason))?;
     match found.certificates.is_empty() {
@@ -83,7 +80,7 @@ pub(crate) fn read_trusted(
         // Like a malformed certificate, it does not invalidate the other sources of trust.
         return Ok(Selection {
             certificates: Vec::new(),
-            warning: Some(PKCS7.to_owned()),
+            warning: Some(Defect::Pkcs7.explained()),
         });
     }
     // Try to open the trust file without the password first, because the password may be meant only
@@ -93,14 +90,10 @@ pub(crate) fn read_trusted(
     opened.map_err(|reason| content.error(reason))
 }
 
-fn parse(
-    bytes: &[u8],
-    password: Option<&Password>,
-    select: Select,
-) -> Result<Selection, &'static str> {
+fn parse(bytes: &[u8], password: Option<&Password>, select: Select) -> Result<Selection, String> {
     check_not_java_store(bytes)?;
     if !pem::is_pem(bytes) && is_pkcs12(bytes) {
-        return open_store(bytes, password).map(|store| select(&store));
+        return Ok(select(&open_store(bytes, password)?));
     }
     if !pem::is_pem(bytes) && first_element(bytes) == Some(bytes) {
         return Ok(Selection::of(vec![bytes.to_vec().into()]));
@@ -109,15 +102,16 @@ fn parse(
     let certificates: Vec<_> = sections.iter().filter_map(certificate).collect();
     let has_pkcs7 = sections.iter().any(|section| section.label == "PKCS7");
     let has_settings = sections.iter().any(has_trust_settings);
-    let warning = (has_pkcs7.then_some(PKCS7_SECTION)).or(has_settings.then_some(IGNORED_SETTINGS));
+    let left_out = || format!("a section is left out: {}", Defect::Pkcs7.explained());
+    let ignored = || has_settings.then(|| IGNORED_SETTINGS.to_owned());
     match certificates.is_empty() {
-        true if has_pkcs7 => Err(PKCS7),
-        true if pem::is_utf16(bytes) => Err(pem::UTF16),
-        true if begins_with_certificate(bytes) => Err(TRAILING_BYTES),
-        true => Err("holds no PEM section CERTIFICATE"),
+        true if has_pkcs7 => Err(Defect::Pkcs7.explained()),
+        true if pem::is_utf16(bytes) => Err(pem::UTF16.into()),
+        true if begins_with_certificate(bytes) => Err(TRAILING_BYTES.into()),
+        true => Err("holds no PEM section CERTIFICATE".into()),
         false => Ok(Selection {
             certificates,
-            warning: warning.map(str::to_owned),
+            warning: has_pkcs7.then(left_out).or_else(ignored),
         }),
     }
 }

@@ -62,7 +62,8 @@ pub enum ErrorKind {
     Configuration {
         /// The file, or the option when its bytes were given directly.
         path: String,
-        /// What is wrong, such as "is empty", worded to follow `path` in a sentence.
+        /// What is wrong, such as "is empty", worded to follow `path` in a sentence. A remedy may
+        /// follow after a semicolon, and then replaces the generic one.
         reason: String,
     },
     /// The peer sent an alert that maps to no other kind. Holds the alert's code.
@@ -110,10 +111,6 @@ impl Error {
     pub(crate) fn with_remedy(mut self, remedy: &'static str) -> Self {
         self.remedy = Some(remedy);
         self
-    }
-
-    pub(crate) fn detail(&self) -> &str {
-        &self.detail
     }
 
     pub(crate) fn about_ca(mut self) -> Self {
@@ -213,7 +210,7 @@ impl Error {
 }
 
 impl ErrorKind {
-    fn remedy(&self) -> &'static str {
+    pub(crate) fn remedy(&self) -> &'static str {
         match self {
             ErrorKind::UntrustedIssuer => {
                 "add the issuing CA to the verifier's trust, and keep its entries (by default, chain)"
@@ -275,7 +272,12 @@ impl From<ErrorKind> for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.cause(), self.remedy())
+        match &self.kind {
+            ErrorKind::Configuration { reason, .. } if reason.contains("; ") => {
+                f.write_str(&self.cause())
+            }
+            _ => write!(f, "{}; {}", self.cause(), self.remedy()),
+        }
     }
 }
 
@@ -458,6 +460,13 @@ mod tests {
         assert!(error.detail.starts_with("a\\n\\u{1b}[31m\\u{202e}xxx"));
         assert_eq!(error.detail.len(), DETAIL_BYTES_MAX);
         assert!(!error.to_string().contains('\n'));
+    }
+
+    #[test]
+    fn a_configuration_error_has_exactly_one_remedy() {
+        let text = |reason| Error::configuration("key", reason).to_string();
+        assert_eq!(text("is empty"), "key: is empty; correct it");
+        assert_eq!(text("is open; chmod it"), "key: is open; chmod it");
     }
 
     #[test]

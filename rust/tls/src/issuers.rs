@@ -9,6 +9,7 @@ use rustls::pki_types::CertificateDer;
 use crate::anchors::Anchors;
 use crate::certificate::{Certificate, Purpose};
 use crate::config::{CHAIN_CERTIFICATES_MAX, Profile};
+use crate::defect::{Defect, SIGN_AGAIN};
 use crate::error::{Error, ErrorKind};
 use crate::profile::{self, unfit_ca};
 use crate::signed::{has_supported_algorithm, is_signed_by};
@@ -61,8 +62,7 @@ impl Verifier<'_> {
                 true => ErrorKind::UntrustedIssuer,
                 false => ErrorKind::BadCertificate,
             };
-            let error = unfit_ca(kind, ca, &format!("cannot be used: {weakness}"));
-            return Err(error.with_remedy(profile::OTHER_CA_KEY));
+            return Err(profile::defective_ca(kind, ca, &Defect::WeakKey(weakness)));
         }
         self.check_algorithm(child)?;
         if self.anchors.is_anchor(der) || ca.is_self_issued() {
@@ -83,6 +83,6 @@ impl Verifier<'_> {
         let algorithm = weakness::signature_name(certificate.signature_algorithm());
         let subject = certificate.subject();
         let detail = format!("{subject} is signed with {algorithm}, which is not supported");
-        Err(Error::with_detail(ErrorKind::BadCertificate, detail).with_remedy(profile::SIGN_AGAIN))
+        Err(Error::with_detail(ErrorKind::BadCertificate, detail).with_remedy(SIGN_AGAIN))
     }
 }

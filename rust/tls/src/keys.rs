@@ -14,7 +14,7 @@ use crate::private_key::PrivateKey;
 use crate::profile;
 use crate::source::Content;
 use crate::store_entries;
-use crate::unreadable::{self, Defect};
+use crate::unreadable;
 use crate::unsupported;
 use crate::weakness;
 
@@ -235,8 +235,8 @@ fn unsupported_form(leaf: &Certificate) -> Option<&'static str> {
 
 fn parsed(der: &[u8], name: &str) -> Result<Certificate, Error> {
     Certificate::parse(der).ok_or_else(|| match unreadable::defect(der) {
-        Some(Defect { cause, remedy }) => {
-            Error::configuration(name, format!("certificate 1: {cause}; {remedy}"))
+        Some(defect) => {
+            Error::configuration(name, format!("certificate 1: {}", defect.explained()))
         }
         None => Error::configuration(name, "holds a malformed certificate"),
     })

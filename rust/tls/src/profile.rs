@@ -2,16 +2,66 @@
 
 use crate::certificate::{Certificate, Presented, Purpose};
 use crate::config::Profile;
+use crate::defect::{Defect, OTHER_CA};
 use crate::error::{Error, ErrorKind};
 use crate::identity::spiffe_domain;
 use crate::weakness;
 
-const NEW_KEY: &str = "make a new key, such as ECDSA P-256, and issue a certificate for it";
-const OTHER_CA: &str = "get a certificate from another CA, or have this CA's certificate corrected";
-pub(crate) const OTHER_CA_KEY: &str = "get a certificate from a CA with an RSA key of 2048 bits or \
-     more, an ECDSA key on the named curve P-256, P-384 or P-521, or an Ed25519 key";
-pub(crate) const SIGN_AGAIN: &str = "have it signed again with SHA-256, SHA-384 or SHA-512, and for \
-     RSA-PSS with -sigopt rsa_pss_saltlen:digest";
+/// Whether `profile` refuses a certificate with this defect in both TLS roles.
+pub(crate) fn refuses(profile: Profile, defect: &Defect) -> bool {
+    match defect {
+        Defect::OldVersion => !matches!(profile, Profile::Zeebe | Profile::Grpcio),
+        Defect::WeakKey(_) | Defect::WeakSignature => profile != Profile::Zeebe,
+        Defect::NoExtendedKeyUsage => profile == Profile::Strict,
+        Defect::LeafIsCa | Defect::NoKeyUsage | Defect::LacksDigitalSignature => {
+            matches!(profile, Profile::Strict | Profile::Spiffe)
+        }
+        // X.509-SVID specification, section 4.
+        Defect::LacksRole(_) | Defect::LeafMayIssue => profile == Profile::Spiffe,
+        Defect::Malformed
+        | Defect::Pkcs7
+        | Defect::Before1970
+        | Defect::LongSerial
+        | Defect::NotYetValid(_)
+        | Defect::Expired(_)
+        | Defect::IssuerIsNoCa
+        | Defect::IssuerHasOwnKey => true,
+    }
+}
+
+/// The defects of a certificate's X.509 version, key and signature algorithm.
+pub(crate) fn weaknesses(certificate: &Certificate) -> impl Iterator<Item = Defect> {
+    let is_weakly_signed = weakness::is_old_signature(certificate.signature_algorithm());
+    let found = [
+        (!certificate.is_version_3()).then_some(Defect::OldVersion),
+        weakness::of_key(certificate.key()).map(Defect::WeakKey),
+        is_weakly_signed.then_some(Defect::WeakSignature),
+    ];
+    found.into_iter().flatten()
+}
+
+/// The defects of the extensions that say what a leaf may be used for.
+pub(crate) fn usage_defects(leaf: &Certificate) -> impl Iterator<Item = Defect> {
+    let usage = leaf.key_usage();
+    let may_issue = usage.is_some_and(|usage| usage.key_cert_sign() || usage.crl_sign());
+    let may_not_sign = usage.is_some_and(|usage| !usage.digital_signature());
+    let found = [
+        leaf.allows(Purpose::Server)
+            .is_none()
+            .then_some(Defect::NoExtendedKeyUsage),
+        leaf.has_ca_flag().then_some(Defect::LeafIsCa),
+        role_defect(leaf, Purpose::Server),
+        role_defect(leaf, Purpose::Client),
+        may_issue.then_some(Defect::LeafMayIssue),
+        usage.is_none().then_some(Defect::NoKeyUsage),
+        may_not_sign.then_some(Defect::LacksDigitalSignature),
+    ];
+    found.into_iter().flatten()
+}
+
+pub(crate) fn role_defect(certificate: &Certificate, purpose: Purpose) -> Option<Defect> {
+    (certificate.allows(purpose) == Some(false)).then_some(Defect::LacksRole(purpose))
+}
 
 /// Checks that a leaf certificate meets the rules of `profile` for the TLS role `purpose`.
 pub(crate) fn check_leaf(
@@ -19,34 +69,11 @@ pub(crate) fn check_leaf(
     leaf: &Certificate,
     purpose: Purpose,
 ) -> Result<(), Error> {
-    if leaf.allows(purpose) == Some(false) {
-        return Err(wrong_usage(match purpose {
-            Purpose::Server => "its extended key usage lacks serverAuth",
-            Purpose::Client => "its extended key usage lacks clientAuth",
-        }));
-    }
-    check_version_and_strength(profile, leaf)?;
-    match profile {
-        Profile::Standard | Profile::Zeebe | Profile::Grpcio => Ok(()),
-        Profile::Strict => check_strict(leaf, purpose),
-        Profile::Spiffe => check_svid(leaf),
-    }
-}
-
-/// Checks the X.509 version, key strength and signature algorithm of a leaf or an intermediate.
-fn check_version_and_strength(profile: Profile, certificate: &Certificate) -> Result<(), Error> {
-    if profile == Profile::Zeebe {
-        return Ok(());
-    }
-    if !certificate.is_version_3() && profile != Profile::Grpcio {
-        return Err(ErrorKind::CertificateVersion.into());
-    }
-    let key = weakness::of_key(certificate.key()).map(|weakness| (weakness, NEW_KEY));
-    let signature = weakness::of_signature(certificate.signature_algorithm());
-    match key.or(signature.map(|weakness| (weakness, SIGN_AGAIN))) {
-        Some((weakness, remedy)) => {
-            Err(Error::with_detail(ErrorKind::BadCertificate, weakness).with_remedy(remedy))
-        }
+    let mut defects = weaknesses(leaf).chain(usage_defects(leaf));
+    let refused = || defects.find(|defect| refuses(profile, defect));
+    match role_defect(leaf, purpose).or_else(refused) {
+        Some(defect) => Err(defect.into()),
+        None if profile == Profile::Spiffe => spiffe_domain(leaf.names()).map(drop),
         None => Ok(()),
     }
 }
@@ -54,17 +81,15 @@ fn check_version_and_strength(profile: Profile, certificate: &Certificate) -> Re
 /// Checks what webpki omits for an intermediate CA: its key usage, key strength and signature.
 pub(crate) fn check_intermediate(profile: Profile, ca: &Certificate) -> Result<(), Error> {
     check_issuer(ca)?;
-    check_version_and_strength(profile, ca).map_err(|error| {
-        let why = match error.detail() {
-            "" => "is not of X.509 version 3".to_owned(),
-            weakness => format!("cannot be used: {weakness}"),
-        };
-        let unfit = unfit_ca(error.kind().clone(), ca, &why);
-        match error.remedy() {
-            SIGN_AGAIN => unfit.with_remedy(SIGN_AGAIN),
-            _ => unfit,
-        }
-    })
+    match weaknesses(ca).find(|defect| refuses(profile, defect)) {
+        Some(defect) => Err(defective_ca(defect.kind(), ca, &defect)),
+        None => Ok(()),
+    }
+}
+
+/// The error for a chain whose CA has `defect`.
+pub(crate) fn defective_ca(kind: ErrorKind, ca: &Certificate, defect: &Defect) -> Error {
+    unfit_ca(kind, ca, &format!("cannot be used: {defect}")).with_remedy(defect.remedy_for_ca())
 }
 
 /// Checks that an issuer's key usage allows signing certificates. webpki checks only CA:TRUE.
@@ -146,47 +171,4 @@ pub(crate) fn check_role(kind: ErrorKind, ca: &Certificate, purpose: Purpose) ->
     let why =
         format!("may not issue for this role, by its extended key usage, which lacks {usage}");
     Err(unfit_ca(kind, ca, &why))
-}
-
-fn check_strict(leaf: &Certificate, purpose: Purpose) -> Result<(), Error> {
-    if leaf.allows(purpose).is_none() {
-        return Err(wrong_usage("it has no extended key usage"));
-    }
-    check_not_ca(leaf)?;
-    match leaf.key_usage() {
-        None => Err(wrong_usage("it has no key usage")),
-        Some(usage) if usage.digital_signature() => Ok(()),
-        Some(_) => Err(wrong_usage("its key usage lacks digitalSignature")),
-    }
-}
-
-/// Checks a SPIFFE leaf certificate, whose key may sign handshakes but not certificates or CRLs
-/// (X.509-SVID specification, section 4).
-fn check_svid(leaf: &Certificate) -> Result<(), Error> {
-    check_not_ca(leaf)?;
-    let roles = [Purpose::Server, Purpose::Client].map(|role| leaf.allows(role));
-    if roles.contains(&Some(false)) {
-        return Err(wrong_usage(
-            "its extended key usage lacks serverAuth or clientAuth",
-        ));
-    }
-    match leaf.key_usage() {
-        Some(usage) if usage.key_cert_sign() || usage.crl_sign() => {
-            return Err(wrong_usage("its key usage holds keyCertSign or cRLSign"));
-        }
-        Some(usage) if usage.digital_signature() => {}
-        _ => return Err(wrong_usage("its key usage lacks digitalSignature")),
-    }
-    spiffe_domain(leaf.names()).map(|_| ())
-}
-
-fn check_not_ca(leaf: &Certificate) -> Result<(), Error> {
-    match leaf.has_ca_flag() {
-        true => Err(wrong_usage("it is a CA certificate (CA:TRUE)")),
-        false => Ok(()),
-    }
-}
-
-fn wrong_usage(detail: &str) -> Error {
-    Error::with_detail(ErrorKind::WrongKeyUsage, detail)
 }

@@ -5,50 +5,24 @@ use x509_cert::der::oid::db::rfc5911::ID_SIGNED_DATA;
 use x509_cert::der::{Decode, Tag, Tagged};
 
 use crate::asn1::elements;
-use crate::error::{Error, ErrorKind};
+use crate::defect::Defect;
 
 /// The longest serial number that the parser takes: RFC 5280's 20 bytes, and a sign byte.
 const SERIAL_BYTES_MAX: usize = 21;
 
-/// A cause and its remedy.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Defect {
-    pub(crate) cause: &'static str,
-    pub(crate) remedy: &'static str,
-}
-
-const PKCS7: Defect = Defect {
-    cause: "it is a PKCS#7 bundle (.p7b), which is not supported",
-    remedy: "save that section alone, and convert it with openssl pkcs7 -print_certs -in FILE",
-};
-const BEFORE_1970: Defect = Defect {
-    cause: "its validity begins before 1970, which is not supported",
-    remedy: "issue it again with a later start",
-};
-const LONG_SERIAL: Defect = Defect {
-    cause: "its serial number has more than 20 bytes, which is not supported",
-    remedy: "issue it again with a shorter one",
-};
-
-impl From<Defect> for Error {
-    fn from(defect: Defect) -> Self {
-        Self::with_detail(ErrorKind::BadCertificate, defect.cause).with_remedy(defect.remedy)
-    }
-}
-
 /// The reason for which `der` cannot be parsed; `None` if it is simply malformed.
 pub(crate) fn defect(der: &[u8]) -> Option<Defect> {
     if is_pkcs7(der) {
-        return Some(PKCS7);
+        return Some(Defect::Pkcs7);
     }
     let signed = elements(AnyRef::from_der(der).ok()?).next()?;
     let is_long =
         |field: AnyRef<'_>| field.tag() == Tag::Integer && field.value().len() > SERIAL_BYTES_MAX;
     if elements(signed).any(is_long) {
-        return Some(LONG_SERIAL);
+        return Some(Defect::LongSerial);
     }
     let mut nested = elements(signed).flat_map(elements);
-    nested.any(is_before_1970).then_some(BEFORE_1970)
+    nested.any(is_before_1970).then_some(Defect::Before1970)
 }
 
 pub(crate) fn is_pkcs7(der: &[u8]) -> bool {

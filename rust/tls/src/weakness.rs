@@ -85,10 +85,9 @@ pub(crate) fn signature_name(algorithm: ObjectIdentifier) -> String {
     name.to_owned()
 }
 
-/// Describes why a signature algorithm is weak; `None` if it is acceptable.
-pub(crate) fn of_signature(algorithm: ObjectIdentifier) -> Option<String> {
-    let is_old = OLD_SIGNATURES.contains(&algorithm);
-    is_old.then(|| "its signature uses SHA-1 or MD5".to_owned())
+/// Whether a signature algorithm uses SHA-1 or MD5.
+pub(crate) fn is_old_signature(algorithm: ObjectIdentifier) -> bool {
+    OLD_SIGNATURES.contains(&algorithm)
 }
 
 fn of_rsa(der: &[u8]) -> Option<String> {
@@ -187,8 +186,8 @@ mod tests {
     #[test]
     fn signatures_older_than_sha_2_are_weak() {
         for old in OLD_SIGNATURES {
-            assert!(of_signature(old).is_some());
+            assert!(is_old_signature(old));
         }
-        assert_eq!(of_signature(ED25519), None);
+        assert!(!is_old_signature(ED25519));
     }
 }
