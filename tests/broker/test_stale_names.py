@@ -121,3 +121,17 @@ async def test_names_that_never_crossed_are_not_dialled_again(node_ids):
         await site.publish_until_at(peer, 1)
         await trio.sleep(1)
         assert len(site.lookups) == 2
+
+
+async def test_a_name_that_takes_over_a_freed_node_id_is_not_dialled_again():
+    async with deployed() as (site, peer), roles.broker(node_id="b2", drain_timeout=0) as third:
+        await site.publish_until_at(peer, 1)
+        site.brokers.append(third)
+        site.move(site.links[0], 2)
+        await until(lambda: site.gateway.brokers.peers[0].node_id == "b2")
+        await trio.sleep(names._SETTLE_SECONDS)
+        site.move(site.links[1], 0)
+        await until(lambda: site.gateway.brokers.peers[1].node_id == "b0")
+        count = len(site.lookups)
+        await trio.sleep(20 * names.PAUSE_SECONDS_MIN)
+        assert len(site.lookups) == count

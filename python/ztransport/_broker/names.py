@@ -59,7 +59,7 @@ class Names:
         self._brokers = brokers
         self._numbers = {address: number for number, address in enumerate(brokers._addresses)}
         self._seen: dict[str, set[str | None]] = {address: set() for address in self._numbers}
-        """The node ids to which each address has led."""
+        """The node ids to which each address has led since it last had a broker of its own."""
         self._epochs: dict[str, tuple[int | None, bytes | None]] = {}
         """By address, the last connection that was asked for its epoch, and the reply."""
         self._changed = trio.Event()
@@ -82,11 +82,22 @@ class Names:
             for address, peer in (*mains, *self._brokers._stream_peers()):
                 if peer is not None and peer.is_up:
                     self._seen.setdefault(address, set()).add(peer.node_id)
+            self._forget_former_brokers()
             self._changed.set()
             self._changed = trio.Event()
             with trio.move_on_after(math.inf if is_settled else _SETTLE_SECONDS) as waiting:
                 await self._brokers._node.peers_changed()
             is_settled = waiting.cancelled_caught
+
+    def _forget_former_brokers(self) -> None:
+        """Free the former node ids of each address that has a broker of its own.
+
+        Another broker may reuse one. Its name would then count as crossed for good, and a planned
+        move of that name would cut the old broker off before it has delivered its backlog.
+        """
+        for address in self._numbers:
+            if (current := self._node_ids(address)) and not self._leads_to_another(address):
+                self._seen[address] = current
 
     async def _follow(self, name: str) -> None:
         pause = PAUSE_SECONDS_MIN
@@ -109,11 +120,15 @@ class Names:
         others = [peer for each, peer in self._brokers._stream_peers() if each == address]
         return [peer for peer in (self._main(address), *others) if peer is not None and peer.is_up]
 
+    def _node_ids(self, address: str) -> set[str | None]:
+        return {peer.node_id for peer in self._connections(address)}
+
     def _has_moved_to_another(self, name: str) -> bool:
         """Whether a name has changed its node id, and has one now that another address has had."""
-        if len(self._seen[name]) < 2:
-            return False
-        current = {peer.node_id for peer in self._connections(name)}
+        return len(self._seen[name]) > 1 and self._leads_to_another(name)
+
+    def _leads_to_another(self, name: str) -> bool:
+        current = self._node_ids(name)
         return any(current & seen for address, seen in self._seen.items() if address != name)
 
     async def _has_twin(self, name: str) -> bool:
