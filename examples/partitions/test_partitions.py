@@ -12,7 +12,7 @@ from ztransport.testing import crash
 
 pytestmark = pytest.mark.anyio
 
-QUICK = zt.ClusterSettings(
+QUICK = zt.ClusterSettings.native(
     probe_interval_ms=100,
     gossip_interval_ms=20,
     failure_timeout_ms=500,

@@ -281,8 +281,8 @@ class ClusterSettings:
     """The timing of probes and gossip, with Zeebe's names and defaults.
 
     The fields are those of ``zeebe.broker.cluster.membership``, with a unit suffix. The native
-    protocol uses those that apply to it, and has its own defaults if no settings are given. Raises
-    `ConfigurationError` for a number out of range.
+    protocol uses those that apply to it. Its own defaults are faster: start from them with
+    `native`. Raises `ConfigurationError` for a number out of range.
     """
 
     broadcast_updates: bool = False
@@ -313,6 +313,41 @@ class ClusterSettings:
         """Refuse the first number that is out of its range."""
         for name, (least, greatest) in CLUSTER_RANGES.items():
             check_range(name, getattr(self, name), least, greatest)
+
+    @staticmethod
+    def native(
+        *,
+        gossip_interval_ms: int = 200,
+        gossip_fanout: int = 3,
+        probe_interval_ms: int = 1_000,
+        probe_timeout_ms: int = 500,
+        suspect_probes: int = 3,
+        failure_timeout_ms: int = 1_500,
+        sync_interval_ms: int = 500,
+    ) -> ClusterSettings:
+        """Return the timings that the native protocol has without settings, with these changes.
+
+        The arguments are the fields of the same names. As without settings, a suspicion lasts up to
+        six times as long while too few other members confirm it. A probe interval below
+        ``probe_timeout_ms`` shortens that wait too.
+
+        Example::
+
+            settings = zt.ClusterSettings.native(probe_interval_ms=200)
+        """
+        return NativeClusterSettings(
+            gossip_interval_ms=gossip_interval_ms,
+            gossip_fanout=gossip_fanout,
+            probe_interval_ms=probe_interval_ms,
+            probe_timeout_ms=probe_timeout_ms,
+            suspect_probes=suspect_probes,
+            failure_timeout_ms=failure_timeout_ms,
+            sync_interval_ms=sync_interval_ms,
+        )
+
+
+class NativeClusterSettings(ClusterSettings):
+    """Marks the result of `ClusterSettings.native`, also through `dataclasses.replace`."""
 
 
 COUNT_MAX: Final = (1 << 63) - 1

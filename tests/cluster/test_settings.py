@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import dataclasses
+import re
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import ztransport as zt
+from tests.support import tree
 from ztransport.cluster import native
 
 BROKER = "ZEEBE_BROKER_CLUSTER_MEMBERSHIP_"
@@ -94,3 +97,23 @@ def test_cluster_settings_map_to_the_native_protocols_parameters() -> None:
     chosen = native(zt.ClusterSettings(probe_timeout_ms=20, failure_timeout_ms=7_000))
     assert (chosen["probe_timeout_ms_max"], chosen["probe_timeout_ms_min"]) == (20, 20)
     assert (chosen["suspicion_floor_ms"], chosen["suspicion_ceiling"]) == (7_000, 1)
+
+
+def test_native_settings_start_from_the_engines_defaults() -> None:
+    source = tree.text_of("rust/gossip/src/limits.rs").partition("impl Default for Settings")[2]
+    source = source.replace("suspicion_floor: Floor::Additive(", "suspicion_floor_ms: ")
+    defaults = {name: int(value) for name, value in re.findall(r"(\w+): (\d[\d_]*)\)?,", source)}
+    assert native(zt.ClusterSettings.native()).items() <= defaults.items()
+
+
+def test_changing_one_native_setting_leaves_the_others() -> None:
+    defaults = zt.ClusterSettings.native()
+    changed = zt.ClusterSettings.native(failure_timeout_ms=700)
+    assert changed == dataclasses.replace(defaults, failure_timeout_ms=700)
+    assert native(changed) == {**native(defaults), "suspicion_floor_ms": 700}
+
+
+@pytest.mark.parametrize(("interval", "timeout"), [(499, 499), (500, 500), (501, 500)])
+def test_a_native_probe_timeout_fits_into_the_interval(interval: int, timeout: int) -> None:
+    chosen = native(zt.ClusterSettings.native(probe_interval_ms=interval))
+    assert chosen["probe_timeout_ms_max"] == timeout
