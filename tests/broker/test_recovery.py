@@ -20,6 +20,9 @@ pytestmark = pytest.mark.slow
 
 SEED = 12
 ALWAYS = [
+    Row("publisher", "serial cancel", "broker", "restart", True, 0),
+    Row("publisher", "steady cancel", "broker", "restart", True, 30),
+    Row("group publisher", "steady cancel", "broker", "kill", True, 30),
     Row("publisher", "steady timeout", "gateway", "restart", True, 300),
     Row("publisher", "steady cancel", "broker", "kill", True, 300),
     Row("publisher", "steady impatient", "gateway", "kill", True, 300),
@@ -31,7 +34,7 @@ ALWAYS = [
 
 
 def test_service_resumes_in_a_sample_of_the_table():
-    rows = list(dict.fromkeys([*ALWAYS, *random.Random(SEED).sample(ROWS, 41)]))
+    rows = list(dict.fromkeys([*ALWAYS, *random.Random(SEED).sample(ROWS, 38)]))
     missed = [str(result) for result in run_table(rows, at_once=8) if not result.is_met]
     assert not missed, f"seed {SEED}"
 

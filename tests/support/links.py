@@ -9,6 +9,21 @@ import trio
 _ENDED = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
+class _Counted(trio.abc.ReceiveStream):
+    """A client's side of a connection, which adds to `Link.request_bytes`."""
+
+    def __init__(self, stream, link):
+        self._stream, self._link = stream, link
+
+    async def receive_some(self, max_bytes=None):
+        data = await self._stream.receive_some(max_bytes)
+        self._link.request_bytes += len(data)
+        return data
+
+    async def aclose(self):
+        await self._stream.aclose()
+
+
 class Link:
     """Carries connections from `address` to ``server``, and closes them while that is `None`."""
 
@@ -19,6 +34,8 @@ class Link:
         self._is_cut, self._forgotten = False, set()
         self.delay = 0.0
         """The seconds that bytes take in each direction. Once it is set, it must stay."""
+        self.request_bytes = 0
+        """The bytes that it has read from clients."""
 
     def stall(self):
         """Hold back all bytes, as a frozen server would."""
@@ -55,7 +72,7 @@ class Link:
                 await trio.open_tcp_stream(host, int(port)) as server,
                 trio.open_nursery() as directions,
             ):
-                directions.start_soon(self._copy, client, server, connection)
+                directions.start_soon(self._copy, _Counted(client, self), server, connection)
                 await self._copy(server, client, connection)
 
     async def _copy(self, source, sink, connection):

@@ -27,3 +27,4 @@ def test_service_resumes_in_every_row(checks):
     for is_silent in (False, True):
         alike = [result for result in results if (result.row.outage == "silence") == is_silent]
         checks.note(f"slowest: {max(alike, key=lambda result: result.seconds)}")
+    checks.note(f"largest traffic: {max(results, key=lambda result: result.traffic)}")

@@ -26,6 +26,8 @@ _SETTINGS = {
 }
 _GAP_SECONDS = 0.1
 _IMPATIENCE_SECONDS = 0.02
+_PAYLOAD_BYTES = 1_000
+"""Large enough that headers do not decide a row's traffic."""
 
 
 @dataclass
@@ -43,6 +45,7 @@ class Client:
     def __init__(self, row, addresses):
         self._row, self._addresses, self._numbers = row, addresses, itertools.count()
         self.calls: list[Call] = []
+        self.bytes_given = 0
         self.is_ready = self.is_over = False
 
     async def run(self):
@@ -67,7 +70,7 @@ class Client:
             while not self.is_over:
                 self.calls.append(call := Call(time.monotonic()))
                 try:
-                    peer.request(ECHO, b"", timeout=self._row.timeout)
+                    peer.request(ECHO, self._payload(), timeout=self._row.timeout)
                 except zt.Error as error:
                     call.error = error
                 call.ended = time.monotonic()
@@ -119,8 +122,12 @@ class Client:
         with anyio.move_on_after(patience), suppress(zt.Error):
             await self._send(server, timeout=30)
 
+    def _payload(self):
+        self.bytes_given += _PAYLOAD_BYTES
+        return (b"%d" % next(self._numbers)).ljust(_PAYLOAD_BYTES)
+
     async def _send(self, server, timeout):
-        payload = b"%d" % next(self._numbers)
+        payload = self._payload()
         if "publisher" in self._row.client:
             await publish(server, TOPIC, payload, timeout=timeout)
         else:

@@ -69,11 +69,17 @@ class Site:
             gateway = partial(roles.gateway, self.broker.link.address, **_SETTINGS)
             fronts = [await serve(gateway) for _ in range(2 if "group" in row.client else 1)]
         self._struck = fronts if row.target == "gateway" else [self.broker]
+        self._fronts = fronts
         for front in fronts:
             front.link.delay = row.round_trip_ms / 2_000
         self.addresses = [front.link.address for front in fronts]
         if row.client == "edge":
             self.addresses = [(await enter(_edge(self.addresses))).node.address]
+
+    def bytes_sent(self):
+        """Return the bytes that were sent so far to the client's servers, and to the broker."""
+        to_fronts = sum(front.link.request_bytes for front in self._fronts)
+        return to_fronts, self.broker.link.request_bytes
 
     async def suffer_outage(self):
         async with trio.open_nursery() as nursery:

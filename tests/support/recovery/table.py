@@ -1,6 +1,7 @@
 """Runs many rows at once. The servers use Trio, and asyncio's clients share a second thread."""
 
 import math
+import operator
 import time
 from contextlib import AsyncExitStack
 from typing import NamedTuple
@@ -17,6 +18,8 @@ from ztransport.pubsub import publish
 _POLL_SECONDS = 0.2
 _STREAK_SECONDS = 1.5
 """Service has resumed once all calls of this period have succeeded."""
+_DIAL_BYTES = 5_000
+"""A row's allowance for handshakes, pings, probes and the opening of lanes and subscriptions."""
 
 
 class Result(NamedTuple):
@@ -25,13 +28,24 @@ class Result(NamedTuple):
     """From the end of the outage until the client was served; infinite if it never was."""
     failed: tuple[str, ...]
     """The errors of the calls that the outage should only have delayed."""
+    bytes_given: int
+    """The payloads of the calls that began from the start of the outage to the end of the row."""
+    bytes_sent: int
+    """What the busier hop has carried towards the broker in that time."""
+
+    @property
+    def traffic(self):
+        """The bytes sent, as a share of those allowed."""
+        return self.bytes_sent / (2 * self.bytes_given + _DIAL_BYTES)
 
     @property
     def is_met(self):
-        return self.seconds <= self.row.bound and not self.failed
+        return self.seconds <= self.row.bound and not self.failed and self.traffic <= 1
 
     def __str__(self):
-        return "; ".join([f"{self.row}: served after {self.seconds:.1f} s", *self.failed[:1]])
+        sent = f"sent {self.bytes_sent:,} bytes for {self.bytes_given:,}"
+        served = f"{self.row}: served after {self.seconds:.1f} s"
+        return "; ".join([served, sent, *self.failed[:1]])
 
 
 def run_table(rows, at_once):
@@ -71,7 +85,11 @@ async def _run_row(row, portal):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_run_client, client, row.loop, portal)
             try:
+                await _warm_up(client)
+                given, before = client.bytes_given, site.bytes_sent()
                 seconds = await _measure(row, site, client)
+                given = client.bytes_given - given
+                sent = max(map(operator.sub, site.bytes_sent(), before))
                 ended = [call for call in client.calls if call.ended < math.inf]
             finally:
                 client.is_over = True
@@ -83,6 +101,8 @@ async def _run_row(row, portal):
         row,
         seconds,
         tuple(repr(call.error) for call in ended if _is_fault(row, call)),
+        given,
+        sent,
     )
 
 
@@ -95,11 +115,14 @@ async def _run_client(client, loop, portal):
         await trio.to_thread.run_sync(portal.call, client.run, limiter=trio.CapacityLimiter(1))
 
 
-async def _measure(row, site, client):
+async def _warm_up(client):
     with trio.fail_after(60):
         while not client.is_ready:  # noqa: ASYNC110 - another thread may set it
             await trio.sleep(_POLL_SECONDS)
     await trio.sleep(0.5)
+
+
+async def _measure(row, site, client):
     await site.suffer_outage()
     back, is_reader = time.monotonic(), "subscriber" in row.client
     if is_reader:

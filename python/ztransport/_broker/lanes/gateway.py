@@ -65,7 +65,15 @@ class GatewayLanes:
         is_valid = len(message.payload) == wire.NUMBER.size
         if not (is_default and is_valid and self._is_standard()):
             return b""
-        subject = wire.subject(*self._layout, *wire.NUMBER.unpack(message.payload))
+        (number,) = wire.NUMBER.unpack(message.payload)
+        subject = wire.subject(*self._layout, number)
+        # A client with another layout needs this reply, or it would hold up the healthy brokers.
+        if message.metadata.get(wire.RETRY) == subject.encode():
+            try:
+                self._brokers.at(number % self._brokers.partitions)
+            except zt.ConnectFailed as error:
+                if (marked := _marked(error)) is not None:
+                    raise marked from None
         message.peer._open_lanes = {**getattr(message.peer, "_open_lanes", {}), subject: {}}
         return wire.LAYOUT.pack(*self._layout)
 
@@ -101,10 +109,8 @@ class GatewayLanes:
                     return message._forward_pinned(broker, wire.PLAIN)
             except (ConnectionError, zt.ShuttingDown, zt.Overloaded) as error:
                 del lanes[subject]
-                if isinstance(error, zt.ConnectFailed) and error.text.endswith(
-                    refusals.UNREACHABLE
-                ):
-                    raise zt.ConnectFailed(error.text + refusals.LANE_CLOSED).passed_on() from None
+                if (marked := _marked(error)) is not None:
+                    raise marked from None
                 raise
         lanes.pop(subject, None)
         raise zt.NoHandler(f"{subject} is not open: request {wire.OPEN}").passed_on()
@@ -121,3 +127,10 @@ class GatewayLanes:
         self._stopping[message.peer] = message.peer._connection_id
         while message.peer.statistics().pending_calls:  # noqa: ASYNC110 - no event reports it
             await trio.sleep(_POLL_SECONDS)
+
+
+def _marked(error: Exception) -> zt.Error | None:
+    """Return the refusal that closes a lane, if the lane's own broker is unreachable."""
+    if isinstance(error, zt.ConnectFailed) and error.text.endswith(refusals.UNREACHABLE):
+        return zt.ConnectFailed(error.text + refusals.LANE_CLOSED).passed_on()
+    return None

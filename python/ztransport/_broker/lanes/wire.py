@@ -10,6 +10,11 @@ from ztransport._group.pool import PROBE_SUBJECT
 OPEN: Final = "zt/lane"
 """The request that opens the lane of a `NUMBER`. Its reply is a `LAYOUT`, or empty: no lanes."""
 
+RETRY: Final = "retry"
+"""A metadata key of `OPEN`, with the subject of a lane that may be in an outage. The gateway then
+refuses the opening as it would the next message, which saves sending that message's payload.
+"""
+
 STOPPING: Final = "zt/stopping"
 """A broker's request to a gateway, which replies once it has nothing queued for that broker."""
 
