@@ -17,6 +17,11 @@ REJECTED_WIRE_MIN: Final = 0x1000
 REJECTED_CODE_MAX: Final = 0xFFFF - REJECTED_WIRE_MIN
 """The largest code of a rejection."""
 
+NO_CURRENT_TASK: Final = (
+    "asyncio reports no current task. If this code runs in one, a library has replaced asyncio's"
+    " tasks: remove it. On Python 3.14, nest_asyncio does that, and nest_asyncio2 does not"
+)
+
 _KEY_MATERIAL: Final = re.compile(
     r"-----BEGIN.*"
     r"|PRIVATE\+KEY\+\S*"  # an audit key

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from sniffio import AsyncLibraryNotFoundError, current_async_library
 
-from ztransport._errors import NotSupported
+from ztransport._errors import NO_CURRENT_TASK, NotSupported
 
 if TYPE_CHECKING:
     import socket
@@ -139,4 +140,6 @@ def running() -> Driver:
 
         return _asyncio
     text = "a node needs a running loop of asyncio or Trio: open it in an `async def`"
+    if (asyncio := sys.modules.get("asyncio")) and asyncio._get_running_loop() is not None:
+        raise NotSupported(f"{text}. {NO_CURRENT_TASK}")
     raise NotSupported(f"{text}. Found {library}")

@@ -24,7 +24,9 @@ IS_TESTED: Final = (
 
 def resumer_for(loop: asyncio.AbstractEventLoop) -> Resumer | None:
     """Return what resumes the loop's tasks in batches, or `None` if they need real futures."""
-    if not IS_TESTED or is_safe_mode() or not is_plain(loop):
+    # Without asyncio's C module, a task sets attributes on the future that it awaits.
+    is_native = asyncio.Future is getattr(sys.modules.get("_asyncio"), "Future", None)
+    if not (IS_TESTED and is_native) or is_safe_mode() or not is_plain(loop):
         return None
     ready = ready_queue(loop)
     return None if ready is None else Resumer(loop, ready, functools.partial(is_plain, loop))
