@@ -309,3 +309,13 @@ def test_ctrl_c_inside_a_nursery_exits_with_130_and_one_line(capsys):
         130,
         "ztransport gateway: interrupted\n",
     )
+
+
+@pytest.mark.parametrize(
+    ("text", "hint"), [('listen = ":1"', "a server's file"), ("partitions = 2", "file of its own")]
+)
+def test_a_client_that_is_given_a_servers_file_says_so(tmp_path, capsys, text, hint):
+    (file := tmp_path / "broker.toml").write_text(text)
+    with pytest.raises(SystemExit):
+        request_command.main(["--config", str(file), "127.0.0.1:1", "echo"])
+    assert hint in capsys.readouterr().err

@@ -388,3 +388,14 @@ def test_certs_init_refuses_to_overwrite_an_existing_node_key(tmp_path: Path) ->
     (tmp_path / "b.key.pem").write_text("in use")
     assert isinstance(certs("init", tmp_path, "a=x", "b=x").exception, zt.ConfigurationError)
     assert [path.name for path in tmp_path.iterdir()] == ["b.key.pem"]
+
+
+@pytest.mark.parametrize(("days", "output"), [(-0.001, None), (7, "warning: the CA"), (400, "")])
+def test_certs_issue_reports_a_ca_that_ends_before_the_certificate(days, output, tmp_path):
+    create_authority("own CA", days=days).write(tmp_path)
+    result = run("certs", "issue", tmp_path, "a", "127.0.0.1", "--days", "365")
+    assert (tmp_path / "a.chain.pem").exists() == (output is not None)
+    if output is None:
+        assert "the CA expired on" in str(result.exception)
+    else:
+        assert result.stderr[:15] == output

@@ -245,15 +245,23 @@ class Settings:
         for key, value in _keys_of(read_toml(file, "it should hold settings in TOML")):
             setting = self._by_key.get(key.replace("-", "_"))
             if setting is None or setting.name == "config":
-                close = difflib.get_close_matches(key, self._by_key.keys() - {"config"}, 1)
-                hint = f"did you mean {close[0]}?" if close else "see --help-all for the names"
-                if isinstance(value, dict):
-                    hint = "write keys at the top level, or under [tls] and [limits]"
+                hint = self._hint(key, value)
                 raise ConfigurationError(f"{file}: there is no setting {key!r}: {hint}")
             if isinstance(value, dict):
                 self._check_free_keys(file, key, value)
             _add(found, setting, value, file)
         return found
+
+    def _hint(self, key: str, value: object) -> str:
+        """Return the remedy for a file's key that is no setting of this command."""
+        if key == "listen":
+            return "this is a server's file. Give a client its own, or use options"
+        if isinstance(value, dict):
+            return "write keys at the top level, or under [tls] and [limits]"
+        close = difflib.get_close_matches(key, self._by_key.keys() - {"config"}, 1, cutoff=0.7)
+        if close:
+            return f"did you mean {close[0]}?"
+        return "each command needs a file of its own; see --help-all for the names"
 
     def _check_free_keys(self, file: str, table: str, entries: Mapping[str, object]) -> None:
         """Find settings below a heading such as ``[subscribers]``, where TOML makes them entries.

@@ -66,6 +66,7 @@ def certs_init(
     if not 0 < len(name.encode()) <= COMMON_NAME_LENGTH_MAX:
         raise ConfigurationError(f"--name must have 1 to {COMMON_NAME_LENGTH_MAX} bytes")
     authority = create_authority(name, days=AUTHORITY_DAYS)
+    _check_lifetime(authority, days)
     leaves: dict[str, Leaf] = {}
     for node in nodes or []:
         label, _, names = node.partition("=")
@@ -101,7 +102,20 @@ def certs_issue(
         raise ConfigurationError(f"{folder}: cannot read the CA: {error}") from None
     if not replace:
         _refuse_replacement(folder, node)
+    _check_lifetime(authority, days)
     _print_paths(_issue(authority, node, names, days).write(folder, node))
+
+
+def _check_lifetime(authority: Authority, days: int) -> None:
+    """Refuse a CA that has expired, and warn if it expires before a new certificate."""
+    end = authority._certificate.not_valid_after_utc
+    left = end - datetime.datetime.now(datetime.UTC)
+    remedy = "create a new CA with `ztransport certs init`, and add it to your nodes' trust"
+    if left <= datetime.timedelta():
+        raise ConfigurationError(f"the CA expired on {end:%Y-%m-%d}: {remedy}")
+    if left < datetime.timedelta(days=days - 1):
+        text = f"the CA expires on {end:%Y-%m-%d}, and its certificates stop working then"
+        typer.echo(f"warning: {text}: {remedy}", err=True)
 
 
 def _refuse_replacement(folder: Path, node: str) -> None:
