@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections import deque
+from collections.abc import Iterable
 from typing import Any, Final
 
 from ztransport._errors import LimitExceeded
@@ -11,6 +13,8 @@ MESSAGE_BYTES_CEILING: Final = 1 << 30
 """The largest message that any limit allows."""
 
 _FIELD_NAMES: Final = re.compile(r":[^:]*:")
+
+_CONTAINERS: Final = frozenset({list, tuple, deque, set, frozenset, type({}.values())})
 
 
 def checked_view(buffer: Any, what: str = "messages must be") -> memoryview:
@@ -65,6 +69,30 @@ def snapshot(payload: Any) -> bytes:
     view = _check_ceiling(checked_view(payload))
     # Accept a non-contiguous buffer of unsigned bytes, as the Rust extension does.
     return (view if view.format == "B" else contiguous_view(payload)).tobytes()
+
+
+def holds_its_items(payloads: object) -> bool:
+    """Whether all items exist at once. Any other iterable may refill one buffer for each item."""
+    return type(payloads) in _CONTAINERS or is_buffer(payloads)
+
+
+def listed(payloads: Iterable[Any]) -> list[Any]:
+    """Read all payloads into a list, each as it is when the iterable yields it.
+
+    Reading lazily would run a generator across waits. It may hold a lock, raise halfway, or iterate
+    over a dict that another task changes.
+    """
+    if type(payloads) is list or holds_its_items(payloads):
+        return list(payloads)
+    return [each if type(each) is bytes else _copied(each) for each in payloads]
+
+
+def _copied(payload: Any) -> Any:
+    """Return a `snapshot`, or an invalid payload itself, which fails when it is sent."""
+    try:
+        return snapshot(payload)
+    except (TypeError, BufferError, LimitExceeded):
+        return payload
 
 
 def is_buffer(value: Any) -> bool:

@@ -40,7 +40,8 @@ from ztransport._errors import (
     WrongThread,
 )
 from ztransport._group.statistics import GroupPeerStatistics
-from ztransport._types import Metadata, Payload
+from ztransport._types import Buffer as Payload
+from ztransport._types import Metadata
 from ztransport.cluster._broker_info import BrokerInfo, broker_info
 from ztransport.cluster._views import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.config import ClusterSettings, Limits

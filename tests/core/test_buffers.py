@@ -1,6 +1,7 @@
 """Payloads that are buffers other than `bytes`."""
 
 import array
+import collections
 import ctypes
 import mmap
 import pickle
@@ -11,7 +12,8 @@ import numpy as np
 import pytest
 
 import ztransport as zt
-from tests.support.backends import AsyncioBackend, every_backend, open_node, pair
+from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node, pair
+from tests.support.blocking import connected
 
 MATRIX = np.arange(12.0).reshape(3, 4)
 BUFFERS = {
@@ -140,3 +142,71 @@ def test_an_oversized_buffer_is_refused_without_being_read(path):
     huge, before = mmap.mmap(-1, 256 << 20), resident_pages()
     (backend := AsyncioBackend()).run(main)
     assert (resident_pages() - before) * mmap.PAGESIZE < len(huge) / 2
+
+
+def refilling(pieces):
+    """Yield each piece in one buffer, as a loop over ``readinto`` does."""
+    buffer = bytearray(max(map(len, pieces)))
+    for piece in pieces:
+        buffer[: len(piece)] = piece
+        yield memoryview(buffer)[: len(piece)]
+
+
+class Refilling(collections.UserList):
+    """A collection whose items do not exist at the same time."""
+
+    def __iter__(self):
+        return refilling(self.data)
+
+
+PIECES = [b"aaaa", b"bbbb", b"cc"]
+
+
+@pytest.mark.parametrize("source", [refilling, Refilling])
+async def test_payloads_are_sent_as_they_were_yielded(source):
+    async def mirror(stream):
+        await stream.send_many(await stream.receive_parts())
+        await stream.send_many([each async for each in stream])
+
+    async with pair(TrioBackend()) as (server, peer):
+        server.handle("echo", lambda message: message.payload)
+        server.handle_stream("mirror", mirror)
+        inbox = server.subscribe("note")
+        assert await peer.request_many("echo", source(PIECES)) == PIECES
+        await peer.send_many("note", source(PIECES))
+        assert [(await anext(inbox)).payload for _ in PIECES] == PIECES
+        async with peer.open_stream("mirror") as stream:
+            await stream.send_parts(source(PIECES))
+            await stream.send_many(source(PIECES))
+            stream.finish()
+            assert [each async for each in stream] == 2 * PIECES
+
+
+def test_the_blocking_api_sends_payloads_as_they_were_yielded():
+    def mirror(stream):
+        stream.send_many(stream.receive_parts())
+        stream.send_many(stream)
+
+    with connected() as (node, peer):
+        node.handle("echo", lambda message: message.payload)
+        node.handle_stream("mirror", mirror)
+        inbox = node.subscribe("note")
+        assert peer.request_many("echo", refilling(PIECES)) == PIECES
+        peer.send_many("note", refilling(PIECES))
+        assert [next(inbox).payload for _ in PIECES] == PIECES
+        with peer.open_stream("mirror") as stream:
+            stream.send_parts(refilling(PIECES))
+            stream.send_many(refilling(PIECES))
+            assert stream.send_many_nowait(refilling(PIECES)) == len(PIECES)
+            stream.finish()
+            assert list(stream) == 3 * PIECES
+
+
+async def test_a_generator_that_raises_sends_nothing_and_a_bad_item_fails_in_its_turn():
+    async with pair(TrioBackend()) as (server, peer):
+        inbox = server.subscribe("note")
+        with pytest.raises(ZeroDivisionError):
+            await peer.send_many("note", (b"%d" % (1 // number) for number in (1, 0)))
+        with pytest.raises(TypeError, match="not text"):
+            await peer.send_many("note", iter([b"first", "second"]))
+        assert (await anext(inbox)).payload == b"first"

@@ -4,21 +4,30 @@ from __future__ import annotations
 
 import functools
 import inspect
+import logging
 import sys
+import weakref
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias, TypeVar
+from contextlib import suppress
+from typing import Any, Final, TypeAlias, TypeVar
 
 from ztransport._buffers import is_buffer
 from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError
-from ztransport._types import Payload
+from ztransport._types import Buffer, Payload
 from ztransport._ztransport import Message
 
-Handler: TypeAlias = Callable[[Message], Payload | Awaitable[Payload | None] | None]
+Handler: TypeAlias = Callable[[Message], Buffer | Awaitable[Buffer | None] | None]
 """A function that takes a `Message` and returns the reply, or an ``async def`` one."""
+AnyHandler: TypeAlias = Callable[[Message], Payload | Awaitable[Payload | None] | None]
+"""A `Handler`, or one that returns an array which type checkers do not know as a buffer."""
 StreamHandler: TypeAlias = Callable[[Stream], Payload | Awaitable[Payload | None] | None]
 
 _Function = TypeVar("_Function")
+
+_RESULT_DROPPED: Final = (
+    "the stream handler of %r returns bytes, which only gRPC clients get: use stream.send"
+)
 
 
 def _check_callable(handler: _Function) -> _Function:
@@ -29,22 +38,31 @@ def _check_callable(handler: _Function) -> _Function:
     return handler
 
 
-def wrap_stream_handler(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
+def wrap_stream_handler(handler: StreamHandler, node: Any) -> Callable[[Stream], Awaitable[None]]:
     """Wrap a stream handler, so that bytes which it returns are a gRPC client's last message."""
     _check_callable(handler)
+    server, has_warned = weakref.ref(node), False
 
     async def serve(stream: Stream) -> None:
+        nonlocal has_warned
         stream._outer_error = sys.exception()
+        stream._server = server
         result: Any = handler(stream)
         if result is not None and (inspect.isawaitable(result) or not is_buffer(result)):
             result = await result
-        if result is not None and stream.peer.protocol == "grpc" and is_buffer(result):
+        if result is None or not is_buffer(result):
+            return
+        if stream.peer.protocol == "grpc":
             await stream.send(result)
+        elif not has_warned and memoryview(result).nbytes:
+            has_warned = True
+            with suppress(Exception):  # Log handlers are application code, and may raise.
+                logging.getLogger("ztransport").warning(_RESULT_DROPPED, stream.subject)
 
     return serve
 
 
-def prepare_handler(handler: Handler) -> tuple[Handler, bool]:
+def prepare_handler(handler: AnyHandler) -> tuple[AnyHandler, bool]:
     """Return the function to call for a handler, and whether to call it in a task."""
     if _is_async(_check_callable(handler)) or not _decorates_async(handler):
         return handler, _is_async(handler)

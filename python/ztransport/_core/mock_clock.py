@@ -9,6 +9,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from ztransport._backends import base as _loop
+from ztransport._buffers import listed
 from ztransport._core.peer import Peer
 from ztransport._errors import DeadlineExceeded, Error
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
@@ -58,7 +59,7 @@ class MockClockPeer(Peer):
     ) -> list[bytes | Error]:
         """Send concurrent requests and return the replies in order, each `bytes` or an `Error`."""
         replies: dict[int, bytes | Error] = {}
-        unsent = deque(enumerate(payloads))
+        unsent = deque(enumerate(listed(payloads)))
 
         async def request_next() -> None:
             number, payload = (

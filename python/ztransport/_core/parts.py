@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from ztransport._buffers import contiguous_view, is_buffer
+from ztransport._buffers import contiguous_view, holds_its_items, is_buffer
 from ztransport._core.sending import pause_if_due
 from ztransport._errors import ConfigurationError, LimitExceeded, ProtocolError
 from ztransport._ztransport import Notifier
@@ -83,11 +83,21 @@ def release_buffers(error: BaseException) -> None:
                 frame.clear()
 
 
-async def send(stream: _Stream, parts: Iterable[Buffer]) -> None:
-    """Send buffers as one unit: a header, their sizes, and their concatenation in chunks."""
+def listed(parts: Iterable[Any]) -> list[Any]:
+    """Read the parts, up to one too many. Those of a generator are copied as it yields them."""
     if is_buffer(parts):
         raise TypeError("parts must be a list of buffers: write send_parts([buffer])")
-    counted = list(islice(parts, PARTS_MAX + 1))
+    counted = islice(parts, PARTS_MAX + 1)
+    return list(counted if holds_its_items(parts) else map(_copied, counted))
+
+
+def _copied(part: Any) -> bytes:
+    return part if type(part) is bytes else contiguous_view(part, "parts must be").tobytes()
+
+
+async def send(stream: _Stream, parts: Iterable[Any]) -> None:
+    """Send buffers as one unit: a header, their sizes, and their concatenation in chunks."""
+    counted = listed(parts)
     if len(counted) > PARTS_MAX:
         raise LimitExceeded(
             f"a unit must have at most {PARTS_MAX} parts, and this one has more: split it"

@@ -11,6 +11,7 @@ from typing import Any, Self
 
 from ztransport import security
 from ztransport._backends import base as _loop
+from ztransport._buffers import listed
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
@@ -168,7 +169,7 @@ class Peer(PeerHandle):
             failures = [result for result in results if isinstance(result, zt.Error)]
         """
         try:
-            results = self._request_many(subject, payloads, timeout, metadata)
+            results = self._request_many(subject, listed(payloads), timeout, metadata)
             if not isinstance(results, list):
                 await results
                 results = results.unwrap()
@@ -236,7 +237,7 @@ class Peer(PeerHandle):
 
         Args:
             subject: The name that selects the peer's handler or subscription: 1 to 255 bytes.
-            payloads: The messages, each `bytes` or another buffer.
+            payloads: The messages, each `bytes` or another buffer. All are read first.
             metadata: Names and `bytes` values, sent with each message. Default: none.
 
         Raises:
@@ -246,7 +247,7 @@ class Peer(PeerHandle):
 
             await peer.send_many("temperature", [b"20", b"21", b"23"])
         """
-        items, sent = list(payloads), 0
+        items, sent = listed(payloads), 0
         while (sent := self._send_many(subject, items, sent, metadata)) < len(items):
             attempt = partial(self._send, subject, items[sent], metadata)
             await wait_in_queue(self._ticket(subject), attempt)

@@ -12,7 +12,9 @@ from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from ztransport._backends import base as _loop
+from ztransport._buffers import listed
 from ztransport._core import parts as _parts
+from ztransport._core.block_errors import reply_for
 from ztransport._core.sending import pause_if_due, wait_in_queue
 from ztransport._errors import Closed, ConfigurationError, Error, LimitExceeded, NotSupported
 from ztransport._types import Payload
@@ -50,8 +52,9 @@ class Stream(StreamCore):
     finishes its side.
 
     Exiting the block through an exception, with unread messages, or before either side has finished
-    acknowledges nothing more and resets the stream. The peer's next use of it raises. A call to a
-    gRPC server is cancelled unless the server has ended it.
+    acknowledges nothing more and resets the stream. The peer's next use of it raises: for a
+    handler's block, the exception that left it, but never as `Error.retry_safe`. A call to a gRPC
+    server is cancelled unless the server has ended it.
 
     A stream that nothing refers to any more acknowledges nothing more, and is closed. If this side
     has sent messages and finished, that waits until the handler has ended. A partly read response
@@ -67,7 +70,11 @@ class Stream(StreamCore):
         "_open_timeout",
         "_outer_error",
         "_part_senders",
+        "_server",
     )
+
+    _server: Callable[[], Any]
+    """Set on a handler's stream: a weak reference to its node."""
 
     _part_senders: deque[Notifier]
     _next_peer: Callable[[Error], Awaitable[PeerHandle]]
@@ -160,14 +167,27 @@ class Stream(StreamCore):
         traceback: TracebackType | None,
     ) -> None:
         """Close the stream, and reset it if it is incomplete."""
-        self._end(has_failed=kind is not None)
+        self._end(error if error is not None or kind is None else BaseException(), True)
 
-    def _end(self, *, has_failed: bool) -> None:
+    def _end(self, error: BaseException | None, is_own: bool) -> None:
+        """Close the stream. An error that ``is_own`` was raised by the code that uses it."""
         self._outer_error = None  # Its traceback may refer to the stream.
         self._report_end()
-        if has_failed:
+        if error is not None:
+            if is_own and isinstance(error, Exception) and (node := self._serving_node()):
+                self.reset(reply_for(error, is_exposed=node._exposes_errors))
             self._abort()
         self._leave()
+
+    def _serving_node(self) -> Any:
+        """Return the node whose handler serves this stream, unless the stream has ended."""
+        return self._server() if hasattr(self, "_server") and not self._is_closed else None
+
+    def _is_in_handler(self) -> bool:
+        """Whether the current task is this stream's handler, or one for which that waits."""
+        with suppress(RuntimeError, NotSupported):  # No task is running.
+            return (node := self._serving_node()) is not None and node._own_call() is self
+        return False
 
     def _report_end(self) -> None:
         if (on_end := getattr(self, "_on_end", None)) is None:
@@ -256,12 +276,12 @@ class Stream(StreamCore):
         It has no timeout. If it fails or is cancelled, it may have sent the first messages.
 
         Args:
-            payloads: The messages, each `bytes` or another buffer.
+            payloads: The messages, each `bytes` or another buffer. All are read first.
 
         Raises:
             Error: As for `send`.
         """
-        items, sent = list(payloads), 0
+        items, sent = listed(payloads), 0
         while (sent := self._send_many(items, sent)) < len(items):
             await wait_in_queue(self._ticket(), functools.partial(self._send, items[sent]))
             sent += 1
@@ -274,7 +294,7 @@ class Stream(StreamCore):
         after it has begun to send, it resets the stream.
 
         Args:
-            parts: The buffers, such as a header and a NumPy array.
+            parts: The buffers, such as a header and a NumPy array. A generator's are copied first.
 
         Raises:
             BufferError: A part is not contiguous.
@@ -430,8 +450,11 @@ class Stream(StreamCore):
         It never waits. Call `finish` first, or messages that are still under way may be lost.
         A finished stream keeps its slot until the handler ends or sends more, so `reset` a watch.
         """
-        error, outer = sys.exception(), getattr(self, "_outer_error", None)
-        self._end(has_failed=error is not None and error is not outer)
+        error = sys.exception()
+        if error is getattr(self, "_outer_error", None):
+            error = None
+        # Another task may be handling an error that is meant for another caller.
+        self._end(error, error is not None and self._is_in_handler())
 
     async def aclose(self) -> None:
         """Call `close`."""

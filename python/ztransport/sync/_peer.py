@@ -5,15 +5,16 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
+import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from datetime import datetime
-from itertools import islice
 from typing import Any, Final, Self, TypeVar, overload
 
 import ztransport as awaited
-from ztransport._buffers import is_buffer
-from ztransport._core.parts import PARTS_BYTES_MAX, PARTS_MAX, Unit
+from ztransport._buffers import listed
+from ztransport._core import parts as _parts
+from ztransport._core.parts import PARTS_BYTES_MAX, Unit
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import DeadlineExceeded, Error, WouldBlock
 from ztransport._types import Metadata, Payload
@@ -204,12 +205,13 @@ class Stream(Block[awaited.Stream]):
     nothing refers to any more is closed, and acknowledges nothing more.
     """
 
-    __slots__ = ("_messages", "_outer_error")
+    __slots__ = ("_messages", "_outer_error", "_thread")
 
     def __init__(self, inner: awaited.Stream, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
         # An exception that is already being handled is no failure of the stream's user.
         self._outer_error = sys.exception()
+        self._thread = threading.get_ident()
         self._messages: Reading[bytes] | None = None
 
     def __enter__(self) -> Self:
@@ -475,7 +477,7 @@ class Stream(Block[awaited.Stream]):
         Raises:
             Error: As for `send`.
         """
-        self._loop.do(self._opened.send_many, list(payloads))
+        self._loop.do(self._opened.send_many, listed(payloads))
 
     def send_parts(self, parts: Iterable[Payload]) -> None:
         """Send contiguous buffers of any size as one unit, for the peer's `receive_parts`.
@@ -499,14 +501,12 @@ class Stream(Block[awaited.Stream]):
         """
         # Consume a generator in the calling thread, because it may block and must not stall the
         # background loop.
-        listed = parts if is_buffer(parts) else list(islice(parts, PARTS_MAX + 1))
-        is_copy = listed is not parts
+        items = _parts.listed(parts)
         del parts
         try:
-            self._loop.run(self._opened.send_parts, listed)
+            self._loop.run(self._opened.send_parts, items)
         except Exception:
-            if is_copy and isinstance(listed, list):
-                listed.clear()  # The traceback holds this list, and must not hold the buffers.
+            items.clear()  # The traceback holds this list, and must not hold the buffers.
             raise
 
     @overload
@@ -573,7 +573,7 @@ class Stream(Block[awaited.Stream]):
         """
         if not self._open_nowait():
             return 0
-        return self._loop.call(self._inner.send_many_nowait, list(payloads))
+        return self._loop.call(self._inner.send_many_nowait, listed(payloads))
 
     def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""
@@ -636,7 +636,12 @@ class Stream(Block[awaited.Stream]):
         A finished stream keeps its slot until the handler ends or sends more, so `reset` a watch.
         """
         error = sys.exception()
-        self._leave(None if error is self._outer_error else error)
+        if error is None or error is self._outer_error:
+            self._leave(None)
+            return
+        self._outer_error = None
+        is_own = self._thread == threading.get_ident()
+        self._loop.do_close(self._inner._end, error, is_own)
 
 
 def _wrap_batch(batch: list[awaited.Message], loop: BackgroundLoop) -> list[Message]:
@@ -808,10 +813,10 @@ class Peer(Block[awaited.Peer]):
             results = peer.request_many("orders.get", [b"7", b"8"])
             failures = [result for result in results if isinstance(result, zt.Error)]
         """
-        listed = list(payloads)
+        items = listed(payloads)
         with OwnTimeout(timeout) as left:
             return self._loop.run(
-                self._inner.request_many, subject, listed, timeout=left, metadata=metadata
+                self._inner.request_many, subject, items, timeout=left, metadata=metadata
             )
 
     def send(
@@ -878,7 +883,10 @@ class Peer(Block[awaited.Peer]):
                 print("dropped a reading")
         """
         inner = self._inner
-        if inner._engine.call(inner.send_nowait, subject, payload, metadata) is NotImplemented:
+        if (
+            awaited.Peer.request is not _UNTRACED
+            or inner._engine.call(inner.send_nowait, subject, payload, metadata) is NotImplemented
+        ):
             self._loop.do(inner.send_nowait, subject, payload, metadata)
 
     def send_many(
@@ -901,7 +909,7 @@ class Peer(Block[awaited.Peer]):
 
             peer.send_many("temperature", [b"20", b"21", b"23"])
         """
-        self._loop.do(self._inner.send_many, subject, list(payloads), metadata=metadata)
+        self._loop.do(self._inner.send_many, subject, listed(payloads), metadata=metadata)
 
     def wait_room(self, subject: str) -> None:
         """Wait until a message on ``subject`` may be sent again after `WouldBlock`.
