@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import threading
 import time
 from collections import defaultdict
@@ -107,7 +108,7 @@ class Collector(PrometheusCollector):
     Make one for all nodes of a program, in any of their loops; nodes of `ztransport.sync` and of
     `ztransport.grpc.sync_server` can be given anywhere. Any thread may scrape it.
     Closed nodes are left out. If a loop does not respond within a second, its nodes' last values
-    are served.
+    are served. The nodes of gRPC servers are labelled ``grpc``, ``grpc-2`` and so on.
 
     Peers that are connected have metrics with the label ``peer``, the first 100 of each node by
     name; an edge's clients have none. The nodes' groups are included, with the labels ``group``
@@ -118,6 +119,7 @@ class Collector(PrometheusCollector):
         self._readers = [_Reader(node) for node in nodes]
         for label, node in filter(None, (getattr(node, "_companion", None) for node in nodes)):
             self._readers.append(_Reader(node, label))
+        _number_generated_labels(self._readers)
 
     def collect(self) -> Iterable[Metric]:
         """Read the statistics."""
@@ -129,6 +131,18 @@ class Collector(PrometheusCollector):
             for name, labels, value in reader.samples(deadline):
                 _add(families[name], [reader.label, *labels], value)
         return families.values()
+
+
+def _number_generated_labels(readers: list[_Reader]) -> None:
+    """Give a gRPC server's node the next free label, if another node has its own."""
+    taken = {reader.label for reader in readers}
+    owners = {one.label: one.node for one in readers if not one.node._has_generated_id}
+    for reader in readers:
+        node = reader.node
+        if node._has_generated_id and owners.setdefault(reader.label, node) is not node:
+            numbered = (f"grpc-{number}" for number in itertools.count(2))
+            reader.label = next(label for label in numbered if label not in taken)
+            taken.add(reader.label)
 
 
 def _add(family: Any, labels: list[str], value: float | GrpcMethod) -> None:
@@ -232,14 +246,14 @@ class _Reader:
         self._soon: Callable[[Callable[[], None]], object]
         self._set: Callable[[threading.Event], None] = threading.Event.set
         if isinstance(node, BlockingNode):
-            self._node, self._soon = node._inner, node._loop.soon
+            self.node, self._soon = node._inner, node._loop.soon
             self._set = node._loop.concurrency.set_event
         elif (soon := getattr(node, "_call_soon", None)) is not None:  # A node of `sync_server`.
-            self._node, self._soon = node, soon
+            self.node, self._soon = node, soon
         else:
             check_type("node", node, Node)
             _check_in_loop()
-            self._node, self._soon = node, node.engine.call_soon
+            self.node, self._soon = node, node.engine.call_soon
         self.label = label or node.node_id
         self._latest: tuple[float, list[_Sample]] | None = time.monotonic(), []
         self._is_fresh = threading.Event()
@@ -248,7 +262,7 @@ class _Reader:
 
     def refresh(self) -> None:
         """Have the loop read the statistics, unless that is pending."""
-        if self._node.engine.is_here():
+        if self.node.engine.is_here():
             self._read()
         elif self._is_fresh.is_set():
             self._is_fresh.clear()
@@ -260,7 +274,7 @@ class _Reader:
 
     def samples(self, deadline: float) -> list[_Sample]:
         """Return fresh samples, or the previous ones at the deadline. A closed node has none."""
-        if self._node._is_closed:  # Its loop may have stopped, and would never read.
+        if self.node._is_closed:  # Its loop may have stopped, and would never read.
             return []
         self._is_fresh.wait(deadline - time.monotonic())
         if (latest := self._latest) is None:
@@ -270,11 +284,11 @@ class _Reader:
 
     def _read(self) -> None:
         try:
-            peers = self._node.peers if self._node._has_peer_metrics else ()
-            samples = [*_samples(self._node.statistics()), *_peer_samples(peers)]
-            samples += [*_own_samples(self._node), *_cluster.samples(self._node)]
-            samples += self._node._server_samples() if self._node._server_samples else ()
-            self._latest = time.monotonic(), [*samples, *_group_samples(self._node)]
+            peers = self.node.peers if self.node._has_peer_metrics else ()
+            samples = [*_samples(self.node.statistics()), *_peer_samples(peers)]
+            samples += [*_own_samples(self.node), *_cluster.samples(self.node)]
+            samples += self.node._server_samples() if self.node._server_samples else ()
+            self._latest = time.monotonic(), [*samples, *_group_samples(self.node)]
         except Error:  # The node is closed.
             self._latest = None
         self._set(self._is_fresh)

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 
 import grpc
@@ -14,6 +14,8 @@ import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
 import ztransport as zt
+import ztransport.grpc
+import ztransport.sync
 from tests.support.grpc_client import TIMEOUT_S
 from tests.support.servicers import SYNC_SERVERS, offering, service, serving, unary
 from tests.support.waiting import block_until
@@ -495,3 +497,44 @@ def test_a_process_that_exits_during_the_grace_period_still_responds():
         finally:
             with suppress(ProcessLookupError):
                 process.kill()
+
+
+def test_a_process_pool_is_refused():
+    with ProcessPoolExecutor(1) as pool, pytest.raises(zt.ConfigurationError, match="ThreadPool"):
+        ztransport.grpc.sync_server(pool)
+
+
+@pytest.mark.asyncio
+async def test_the_asyncio_server_fails_only_the_calls_that_need_its_process_pool(caplog):
+    async def serve(request, _):
+        return request
+
+    methods = {"Sync": echo, "Async": serve}
+    methods = {name: grpc.unary_unary_rpc_method_handler(one) for name, one in methods.items()}
+    with ProcessPoolExecutor(1) as pool:
+        server = ztransport.grpc.server(pool)
+        server.add_registered_method_handlers("a.B", methods)
+        address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+        await server.start()
+        async with zt.open_node(None, cluster="c", node_id="client", tls=None) as node:
+            peer = await node.connect(address, protocol="grpc")
+            assert await peer.request("a.B/Async", b"1", timeout=TIMEOUT_S) == b"1"
+            with pytest.raises(zt.Rejected):
+                await peer.request("a.B/Sync", b"1", timeout=TIMEOUT_S)
+        await server.stop(None)
+    assert "pass a ThreadPoolExecutor" in caplog.text
+
+
+def test_the_nodes_of_two_servers_get_different_labels_and_others_keep_theirs():
+    def labels(*nodes):
+        families = Collector(*nodes).collect()
+        return {sample.labels["node"] for family in families for sample in family.samples}
+
+    with (
+        started("sync_server", echo) as (first, _),
+        started("sync_server", echo) as (second, _),
+        ztransport.sync.open_node(None, cluster="c", node_id="grpc-2", tls=None) as own,
+    ):
+        assert labels(*second.nodes, *second.nodes) == {"grpc"}
+        assert labels(*first.nodes, *second.nodes) == {"grpc", "grpc-2"}
+        assert labels(*first.nodes, *second.nodes, own) == {"grpc", "grpc-2", "grpc-3"}

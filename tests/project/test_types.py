@@ -3,6 +3,7 @@
 import array
 import inspect
 import pickle
+import re
 import subprocess
 import sys
 import traceback
@@ -14,6 +15,7 @@ import pytest
 import ztransport as zt
 import ztransport.sync
 from tests.support import public_api, tree
+from tests.support.pages import BLOCK
 
 ERRORS = [
     thing
@@ -80,9 +82,14 @@ def test_a_pydantic_model_embeds_the_settings():
 
 
 PROGRAM = """
+import hashlib
 from pathlib import Path
 
+import grpc
+import numpy
+
 import ztransport as zt
+import ztransport.grpc
 import ztransport.sync
 from ztransport.edge import Rule
 from ztransport.edge.authentication import Proxy
@@ -117,17 +124,66 @@ async def call(node: zt.Node, stream: zt.Stream, blocking: ztransport.sync.Strea
     stream.send_many_nowait(buffers)
     blocking.send_many_nowait(chunks)
     blocking.send_many_nowait([b"a", bytearray(1)])
+
+
+def add_to_server(server: grpc.Server | grpc.aio.Server) -> None:
+    '''Has the signature that mypy-protobuf generates.'''
+
+
+async def serve(node: zt.Node, peer: zt.Peer, payload: zt.Payload) -> None:
+    add_to_server(ztransport.grpc.server())
+    add_to_server(ztransport.grpc.mount(node))
+    node.handle("zeros", lambda message: numpy.zeros(3))
+    await peer.request("sum", numpy.zeros(3))
+    await peer.send("a", payload, metadata={"sum": hashlib.sha256(payload).digest()})
+"""
+
+# Following the imports of the guide's frameworks would take most of the time.
+MYPY_SETTINGS = """
+[mypy]
+strict = True
+follow_imports = skip
+ignore_missing_imports = True
+
+[mypy-ztransport.*,trio.*,numpy.*,grpc.*]
+follow_imports = silent
+
+[mypy-guide.*]
+disable_error_code = no-untyped-def, no-untyped-call, untyped-decorator,
+    no-any-return, var-annotated
 """
 
 
+def write_programs_of_the_guide(folder):
+    """Write each page's programs into a package of its own, because pages reuse file names."""
+    for page in [tree.ROOT / "README.md", *tree.ROOT.glob("docs/guide/*.md")]:
+        blocks = BLOCK.findall(page.read_text(encoding="utf-8"))
+        ours = [(name, text) for _, name, text in blocks if "ztransport" in text]
+        programs = {name.removesuffix(".py"): text for name, text in ours if name.endswith(".py")}
+        package = page.stem.replace("-", "_")
+        for name, text in programs.items():
+            own = rf"(?m)^from ({'|'.join(map(re.escape, programs))}) import"
+            file = folder / package / f"{name.replace('.', '_')}.py"
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(re.sub(own, rf"from guide.{package}.\1 import", text))
+
+
 @pytest.mark.slow
-def test_mypy_accepts_lists_and_the_aliases_and_refuses_wrong_items(tmp_path: Path):
+def test_mypy_accepts_the_guides_programs_and_refuses_wrong_items(tmp_path: Path):
     """In strict mode, an ignored error that does not occur is an error."""
     (tmp_path / "program.py").write_text(PROGRAM)
-    command = [sys.executable, "-m", "mypy", "--follow-imports=silent", "--cache-dir", tmp_path]
-    done = subprocess.run(
-        [*command, tmp_path / "program.py"], cwd=tree.ROOT, capture_output=True, text=True
-    )
+    (tmp_path / "mypy.ini").write_text(MYPY_SETTINGS)
+    write_programs_of_the_guide(tmp_path / "guide")
+    assert (tmp_path / "guide/grpc").is_dir()
+    command = [
+        sys.executable,
+        "-m",
+        "mypy",
+        "--explicit-package-bases",
+        "--cache-dir=/dev/null",
+        ".",
+    ]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

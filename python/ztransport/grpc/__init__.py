@@ -133,7 +133,7 @@ def mount(
     """
     from ztransport.grpc._services import Services
 
-    services = Services(
+    services = Services(  # type: ignore[abstract]
         thread_pool=thread_pool,
         interceptors=interceptors,
         maximum_concurrent_rpcs=maximum_concurrent_rpcs,

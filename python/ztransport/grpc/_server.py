@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 from contextlib import AsyncExitStack, suppress
 from typing import Any, ClassVar, Final
@@ -38,6 +39,8 @@ class Server(Services):
             **services,
         )
         self._options = options
+        self._pid: int | None = None
+        """The process that has started the server."""
         self._ports: list[tuple[Listener, TLSConfig | None]] = []
         self._stack = AsyncExitStack()
         self._starting: asyncio.Task[None] | None = None
@@ -54,7 +57,7 @@ class Server(Services):
         """Listen for plaintext, and return the port. Clients wait until the server starts."""
         return self._add_port(address, None)
 
-    def add_secure_port(self, address: str, server_credentials: TLSConfig) -> int:
+    def add_secure_port(self, address: str, server_credentials: TLSConfig) -> int:  # type: ignore[override]
         """Listen for TLS, and return the port."""
         if not isinstance(server_credentials, TLSConfig):
             raise ConfigurationError(
@@ -71,6 +74,7 @@ class Server(Services):
         if self._stopping is not None:
             raise grpc.aio.UsageError("the server was stopped: make a new one")
         if self._starting is None:
+            self._pid = os.getpid()
             self._starting = asyncio.create_task(self._open())
         await asyncio.shield(self._starting)
 
@@ -83,16 +87,22 @@ class Server(Services):
 
         It may be called again; the grace period that ends first applies.
         """
-        await asyncio.shield(
-            self._begin_stop(0 if grace is None else check_seconds("grace", grace))
-        )
+        seconds = 0 if grace is None else check_seconds("grace", grace)
+        if not self._is_inherited():
+            await asyncio.shield(self._begin_stop(seconds))
 
     async def wait_for_termination(self, timeout: float | None = None) -> bool:
         """Wait until the server has stopped. Return `True` if ``timeout`` passed first."""
+        if self._is_inherited():
+            return False
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._terminated.wait()
         return not self._terminated.is_set()
+
+    def _is_inherited(self) -> bool:
+        """Whether this is a forked child, which lacks the server's loop and threads."""
+        return self._pid not in {None, os.getpid()}
 
     def _add_port(self, address: str, tls: TLSConfig | None) -> int:
         check_text("address", address, "[::]:50051")
@@ -130,6 +140,7 @@ class Server(Services):
             idle=self._idle,
         )
         node = await self._stack.enter_async_context(opened)
+        node._has_generated_id = True
         node._set_grpc_policy(**self._options.policy)
         # Remove the node's built-in health service. As with grpcio, the program adds its own, which
         # then passes through its interceptors.

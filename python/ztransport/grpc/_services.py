@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import aclosing
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 import sniffio
@@ -43,7 +43,14 @@ table, so they can be registered one by one.
 ONE_MESSAGE: Final = "a unary call needs exactly one message"
 
 
-class Services:
+# The functions that mypy-protobuf generates accept only grpcio's servers.
+if TYPE_CHECKING:
+    from grpc.aio import Server as _Base
+else:
+    _Base = object
+
+
+class Services(_Base):
     """The servicers of a server or node. ``add_XServicer_to_server`` registers them here."""
 
     _shared: Shared
@@ -156,7 +163,7 @@ class Services:
             method = await self._unstarted.wait(call, self._find(method, details))
         if not method.is_async:
             return await self._serve_sync(
-                node, self._sync_context(method, call, metadata), _copy_variables()
+                node, self._sync_context(method, call, metadata), copy_variables()
             )
         if not self._free_slots:
             raise _exhausted()
@@ -250,14 +257,15 @@ class Services:
 
 
 # grpcio-reflection chooses its async servicer only for instances of `grpc.aio.Server`.
-grpc.aio.Server.register(Services)
+grpc.aio.Server.register(Services)  # type: ignore[type-abstract]
 
 
 def _exhausted() -> Rejected:
     return Rejected(Status.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!")
 
 
-def _copy_variables() -> contextvars.Context:
+def copy_variables() -> contextvars.Context:
+    """Return the task's context variables, such as its span, for a servicer's thread."""
     variables = contextvars.copy_context()
     if sniffio.current_async_library_cvar.get() is not None:
         variables.run(sniffio.current_async_library_cvar.set, None)

@@ -22,7 +22,7 @@ import grpc
 
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError, Error, Rejected
+from ztransport._errors import ConfigurationError, Error, Rejected, UsedAfterFork
 from ztransport._ztransport import Message, Notifier
 from ztransport.config import check_seconds
 from ztransport.grpc import _context, _interceptors
@@ -31,8 +31,9 @@ from ztransport.grpc._metadata import CallDetails, Pairs, pairs, received
 from ztransport.grpc._method import Method
 from ztransport.grpc._options import Options
 from ztransport.grpc._server import CLEANUP_SECONDS, Server
+from ztransport.grpc._services import copy_variables
 from ztransport.grpc._sync_context import SyncContext
-from ztransport.grpc._threads import Queued, SerialThread
+from ztransport.grpc._threads import Queued, SerialThread, check_pool
 from ztransport.security import TLSConfig
 
 NO_DEADLINE_SECONDS: Final = float(2**63)
@@ -140,6 +141,7 @@ class ThreadedServer(Server):
 
     def __init__(self, options: Options, *, interceptors: Sequence[Any], **others: Any) -> None:
         super().__init__(options, interceptors=(), **others)
+        check_pool(self._pool)
         self._find_handler = _interceptors.chain_sync(interceptors, self._look_up)
         self._has_interceptors = bool(interceptors)
         self.serial = SerialThread("ztransport-grpc-interceptors")
@@ -147,7 +149,7 @@ class ThreadedServer(Server):
     async def _serve(
         self, node: Node, method: Method | None, call: Message | Stream
     ) -> bytes | None:
-        variables, metadata = contextvars.Context(), None
+        variables, metadata = copy_variables(), None
         if method is None or self._has_interceptors:
             metadata = received(call)
             details = CallDetails(f"/{call.subject}", metadata)
@@ -187,7 +189,8 @@ class ThreadedServer(Server):
 class SyncServer(grpc.Server):
     """A replacement for ``grpc.Server``, created by `ztransport.grpc.sync_server`.
 
-    Any thread or signal handler may use it.
+    Any thread or signal handler may use it. In a child that is forked after `start`, it counts as
+    stopped, and the parent's server is unaffected.
     """
 
     def __init__(self, server: ThreadedServer) -> None:
@@ -241,9 +244,9 @@ class SyncServer(grpc.Server):
         called again; the grace period that ends first applies.
         """
         seconds = 0 if grace is None else check_seconds("grace", grace)
-        if self._loop is None:
-            (never_started := threading.Event()).set()
-            return never_started
+        if self._loop is None or self._server._is_inherited():
+            (not_running := threading.Event()).set()
+            return not_running
         self._call(self._begin_stop, seconds, threading.get_ident())
         if grace is None:
             _wait(self._stopped, None)
@@ -255,7 +258,7 @@ class SyncServer(grpc.Server):
 
     def wait_for_termination(self, timeout: float | None = None) -> bool:
         """Wait until the server has stopped. Return `True` if ``timeout`` passed first."""
-        return not _wait(self._terminated, timeout)
+        return not (self._server._is_inherited() or _wait(self._terminated, timeout))
 
     def _begin_stop(self, seconds: float, caller: int) -> None:
         if not self._server._terminated.is_set():
@@ -269,6 +272,8 @@ class SyncServer(grpc.Server):
 
         Once the server has stopped, the function is not called.
         """
+        if self._server._is_inherited():
+            raise UsedAfterFork("this server was started before os.fork(): make one in the child")
         if self._loop is None:
             function(*arguments)
             return

@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+import os
 import queue
+import sys
 import threading
 import time
 from collections import deque
@@ -21,6 +23,7 @@ from typing import Final, TypeAlias
 import sniffio
 
 from ztransport._core.node import Node
+from ztransport._errors import ConfigurationError
 from ztransport._ztransport import Wakeup
 
 Job: TypeAlias = Callable[[], object]
@@ -40,6 +43,20 @@ _logger = logging.getLogger("ztransport")
 def shared_pool() -> Executor:
     """Return the thread pool that is shared by all servers that were not given their own."""
     return ThreadPoolExecutor(THREADS, thread_name_prefix="ztransport-grpc")
+
+
+# A forked child lacks the pool's threads, but the pool would still count on them.
+os.register_at_fork(after_in_child=shared_pool.cache_clear)
+
+
+def check_pool(pool: Executor | None) -> None:
+    """Refuse a process pool, to which a call's context cannot be sent."""
+    processes = sys.modules.get("concurrent.futures.process")  # Importing it takes 10 ms.
+    if processes is not None and isinstance(pool, processes.ProcessPoolExecutor):
+        raise ConfigurationError(
+            "servicers cannot run in a ProcessPoolExecutor: pass a ThreadPoolExecutor, and start"
+            " one server process for each core"
+        )
 
 
 class Portal:
@@ -125,6 +142,7 @@ class Dispatcher:
     """
 
     def __init__(self, pool: Executor) -> None:
+        check_pool(pool)
         self._pool = pool
         # Run several jobs per pool task only if `submit` is not overridden. A pool that overrides
         # it may trace, limit or count each call.
