@@ -15,6 +15,7 @@ from ztransport._errors import DeadlineExceeded, Error, WouldBlock
 from ztransport._group import verdicts
 from ztransport._group.broadcast import at_replica
 from ztransport._group.calls import report_cancellation
+from ztransport._ztransport import PeerHandle
 
 if TYPE_CHECKING:
     from ztransport._group.calls import Call
@@ -126,7 +127,8 @@ def _send_to_any(call: Call, first: Replica, payload: Payload, metadata: Metadat
 
 
 def _send_nowait(call: Call, replica: Replica, payload: Payload, metadata: Metadata | None) -> None:
-    call.pool.usable(replica).send_nowait(call.subject, payload, metadata)
+    # Tracing replaces `Peer.send_nowait`, and the group's call has its span already.
+    PeerHandle.send_nowait(call.pool.usable(replica), call.subject, payload, metadata)
     verdicts.queued(call.pool, replica)
 
 
