@@ -48,6 +48,21 @@ def test_published_figures_match_the_benchmark_result_file_that_their_page_cites
     assert len(cited) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
 
 
+@pytest.mark.slow
+def test_a_result_from_arm_fills_only_its_own_section(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    kept = ROOT / "bench/records"
+    (arm := Path("records/extra/arm-2027-01-04")).parent.mkdir(parents=True)
+    arm.symlink_to(next(kept.glob("extra/second-processor-*")))
+    Path("records/brief-1").symlink_to(arm.resolve())
+    instructions = (kept / "README.md").read_text(encoding="utf-8")
+    update_docs.PAGE.parent.mkdir(parents=True)
+    update_docs.PAGE.write_text(re.search(r"(?s)```markdown\n(.*?)```", instructions)[1])
+    update_docs.main([str(arm)])
+    assert f"<!-- arm: {arm} -->\n| Variant " in update_docs.PAGE.read_text(encoding="utf-8")
+    assert list(update_docs.PAGE.parent.iterdir()) == [update_docs.PAGE]
+
+
 def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_show(
     tmp_path: Path,
 ) -> None:

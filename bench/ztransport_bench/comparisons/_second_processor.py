@@ -12,8 +12,13 @@ from ztransport_bench.report import conditions, markdown, words
 if TYPE_CHECKING:
     from pathlib import Path
 
-PREFIX = "second-processor"
-"""Such a record looks like the main one, so its folder's name must begin with this."""
+MARKS = {"second-processor": "processors", "arm": "arm"}
+"""Such a record looks like the main one, so the start of its folder's name selects its section."""
+
+
+def mark(record: Path) -> str | None:
+    """Return the name of the section for a run on another processor; None for other records."""
+    return next((name for start, name in MARKS.items() if record.name.startswith(start)), None)
 
 
 def main_record(record: Path) -> Path:
