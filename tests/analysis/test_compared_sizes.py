@@ -66,6 +66,19 @@ def test_a_size_at_another_rate_is_judged_by_its_closed_loop(metric, change, jud
     assert "The rates differ for 4 KiB (400/s in A, 100/s in B)" in found.verdict
 
 
+@pytest.mark.parametrize(("cpu_us", "count"), [(5_000, 1), (300, 0)])
+def test_a_noisy_reference_hides_no_rise_that_drift_cannot_explain(cpu_us, count):
+    large = {"size": 4_096}
+    runs = run_of(large), run_of(large | {"cpu_us": cpu_us, "rate": 100}, seed=1)
+    for run in runs:
+        run.manifest["scenario"]["reference"] = {"window": 1}
+        for block in range(6):
+            own = {"load": "closed", "costs": {"broker": 1e5 ** (block % 2)}}
+            one = window("reference", block, workload="custom-4096", **own)
+            run.windows.append(one | {"generation": block})
+    assert len(compare.of(*runs, 10, ["cpu"]).regressions) == count
+
+
 @pytest.mark.parametrize(("file", "grown"), [("order.json", 9_000), (None, 1_010)])
 def test_an_edited_payload_file_is_compared_with_its_earlier_self(file, grown):
     before = [SMALL, {"size": 1_000, "file": file}]
