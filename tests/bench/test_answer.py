@@ -330,14 +330,18 @@ def test_a_p99_whose_confidence_interval_spans_the_latency_budget_is_inconclusiv
 def test_a_rate_above_every_variants_peak_throughput_recommends_a_number_of_servers(tmp_path):
     path = swept(tmp_path / "run", {"tls": 5.0}, rates=[500_000])
     assert budget.recommendation(load(path).summary()).endswith(
-        "so plan for 3 or more. Ruled out: TLS in the process (overloaded)."
+        "so plan for 3 such servers or more. Ruled out: TLS in the process (overloaded)."
     )
 
 
 @pytest.mark.parametrize(
     ("closed", "overloaded", "text"),
     [
-        ({"count": 20_000, "in_flight": 1}, {}, "reached 190,000/s, so plan for 2 or more."),
+        (
+            {"count": 20_000, "in_flight": 1},
+            {},
+            "reached 190,000/s, so plan for 2 such servers or more.",
+        ),
         (
             GENERATOR_BOUND,
             GENERATOR_BOUND,

@@ -290,6 +290,27 @@ def test_a_percentile_is_drawn_with_its_interval_or_not_at_all(run, summary):
     assert "<figcaption>Latency" not in page.render(short, statistics.summarise(short))
 
 
+def test_a_bar_is_the_throughput_that_a_variant_loses(summary):
+    for bar in panel_of(charts.overview(summary)).patches:
+        assert (bar.get_x(), abs(bar.get_width()) < 1) == (1, True)
+
+
+def test_only_a_percentile_within_noise_of_plaintext_is_hollow():
+    def slowest_ns(name, block):
+        return 9 * 10**6 if name == "tls" else 10**6 * (1 + (block + (name == "mtls")) % 2)
+
+    windows = [
+        window(name, block, latencies_ns=[ns] * 980 + [slowest_ns(name, block)] * 20)
+        for name, ns in {"plain": 10**5, "tls": 2 * 10**5, "mtls": 3 * 10**5}.items()
+        for block in range(BLOCKS)
+    ]
+    summary = statistics.summarise(Run(Path("made"), manifest(), windows))
+    panel = panel_of(charts.percentiles(answer.main_sweep(summary)))
+    ((x, us),) = (point for hollow in panel.collections[3:] for point in hollow.get_offsets())
+    assert (round(x), us < 3_000) == (2, True)
+    assert "within noise of plaintext" in panel.get_xlabel()
+
+
 def test_one_outlier_does_not_flatten_the_latency_chart():
     slowest = {"plain": 200_000, "tls": 300_000, "mtls": 400_000_000}
     windows = [

@@ -84,6 +84,12 @@ def test_the_remedy_for_a_failed_trial_makes_it_pass(given, values):
         (_remedies.in_flight, {"target": TARGET, "capacity": True}, {"in_flight": 4}),
         (_remedies.in_flight, {"workload": "request-128"}, {"in_flight": 4}),
         (_remedies.in_flight, {"rate": 100}, {"in_flight": 4}),
+        (lambda _: _remedies.payload_function("custom"), {"size": 64}, {"payload": "shop:make"}),
+        (
+            lambda _: _remedies.payload_function("custom-8"),
+            {"sizes": "8,64"},
+            {"payload": "shop:make"},
+        ),
         (lambda _: _remedies.rate(500, is_ladder=True), {"rate": "auto"}, {"rate": 500}),
     ],
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ztransport_bench.analysis.record import Record
+from ztransport_bench.plan.settings import CUSTOM
 
 
 def more_samples(manifest: Record) -> str:
@@ -22,6 +23,12 @@ def in_flight(manifest: Record) -> str:
         if "custom" in scenario and not work
         else "--in-flight"
     )
+
+
+def payload_function(workload: str) -> str:
+    """Name the option for messages that differ. With `--sizes`, a workload's name has its size."""
+    option = "--size" if workload == CUSTOM else "--sizes"
+    return f"--payload MODULE:FUNCTION with unique ids, and no {option}"
 
 
 def rate(rate: float, *, is_ladder: bool) -> str:
