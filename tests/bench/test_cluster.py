@@ -39,7 +39,8 @@ def cluster(name):
 
 @pytest.mark.slow
 def test_a_capture_of_the_inner_hop_shows_the_payload_behind_a_proxy_but_not_with_tls():
-    with Session([cluster(one) for one in ("tls", "mtls", "proxy-tls:relay")], ()) as session:
+    names = ("gateway-tls", "tls", "mtls", "proxy-tls:relay")
+    with Session([cluster(one) for one in names], ()) as session:
         session.begin(0)
         assert not any(one.captures for one in session.hosts.broker.stacks.values())
     seen = {
@@ -47,6 +48,7 @@ def test_a_capture_of_the_inner_hop_shows_the_payload_behind_a_proxy_but_not_wit
         for name, hops in session.cluster_hops.items()
     }
     assert seen == {
+        "gateway-tls": [("gateway", "tls", False), ("broker", "plain", True)],
         "tls": [("gateway", "tls", False), ("broker", "tls", False)],
         "mtls": [("gateway", "mtls", False), ("broker", "mtls", False)],
         "proxy-tls:relay": [
@@ -257,7 +259,7 @@ def test_an_interrupted_run_does_not_recommend_a_variant_for_being_measured_firs
         one for one in run.windows if one["load"] == "closed" or "proxy" in one["variant"]
     ]
     text = answer.of(statistics.summarise(run)).recommendation
-    assert text.startswith("Too few repetitions to choose between TLS in the process and ")
+    assert text.startswith("Use TLS in the process on every hop")
 
 
 def test_the_cpu_time_of_a_slow_handler_keeps_the_digit_in_which_variants_differ():
