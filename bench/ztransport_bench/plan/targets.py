@@ -34,7 +34,8 @@ SCHEMES = {
 PORTS = {"http": 80, "https": 443, "grpcs": 443}
 PEMS = ("ca", "cert", "key")
 TABLES = ("metadata", "metadata_file")
-OPTIONS = ("url", *PEMS, "server_name", "cluster", "token_file", *TABLES)
+OF_ZT = ("cluster", "node_id")
+OPTIONS = ("url", *PEMS, "server_name", *OF_ZT, "token_file", *TABLES)
 NAME = re.compile(r"\w[\w.-]{0,39}")
 EXAMPLE = "such as direct=grpc://127.0.0.1:26500"
 
@@ -56,6 +57,7 @@ class Target:
     port: int
     server_name: str | None = None
     cluster: str | None = None
+    node_id: str | None = None
     pems: tuple[tuple[str, bytes], ...] = field(default=(), repr=False)
     metadata: Metadata = field(default=(), repr=False)
     metadata_files: tuple[tuple[str, Path], ...] = ()
@@ -97,6 +99,7 @@ class Target:
             "url": self.url,
             "server_name": self.server_name,
             "cluster": self.cluster,
+            **({"node_id": self.node_id} if self.node_id else {}),
             "is_mutual": self.is_mutual,
             "metadata_keys": [key for key, _ in self.sent(())],
         }
@@ -191,9 +194,11 @@ def _target(name: str, table: Table) -> Target:
         raise BenchError("a client certificate needs both cert and key")
     if protocol == ZT and not table.get("cluster"):
         raise BenchError("ZT/1 needs the name of its cluster: add ?cluster=NAME")
-    if protocol == GRPC and "cluster" in table:
-        raise BenchError("gRPC has no cluster: leave it out, or write zt://")
-    texts = {one: str(table[one]) for one in ("server_name", "cluster") if one in table}
+    if protocol == GRPC and (of_zt := [one for one in OF_ZT if one in table]):
+        raise BenchError(f"gRPC has no {of_zt[0]}: leave it out, or write zt://")
+    if table.get("node_id") == "":
+        raise BenchError("its node_id is empty: name the node of its cert, or leave it out")
+    texts = {one: str(table[one]) for one in ("server_name", *OF_ZT) if one in table}
     return Target(
         name=name,
         protocol=protocol,

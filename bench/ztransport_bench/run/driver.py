@@ -128,6 +128,7 @@ class Asked:
             "cipher_suites": [],
             "groups": [],
             "cluster": target.cluster or CLUSTER,
+            **({"node_id": target.node_id} if target.node_id else {}),
             "any_reply": True,
             "redials": True,
         }

@@ -26,6 +26,7 @@ CALL_REMEDIES = {
     "DeadlineExceeded": "a call may take 5 s",
 }
 ADDRESS = "check its URL, and that it runs"
+NODE_ID = "check its cert, and add &node_id=NAME if the server binds node ids to certificates"
 CONNECTION_REMEDIES = {"ConnectFailed": ADDRESS, "WrongCluster": "check its cluster"}
 COPY = re.compile(r"/\S*/target-[\w.-]+\.(ca|cert|key)\b")
 """Matches the temporary copy of a target's PEM file, whose path would mean nothing to the user."""
@@ -46,6 +47,8 @@ def of_connection(refusal: str, *, is_encrypted: bool) -> str:
     cause = COPY.sub(r"its \1", refusal.rpartition("; ")[0] or refusal)
     # A server that wants a client certificate may just close the connection.
     otherwise = "check its scheme, ca, server_name, cert and key" if is_encrypted else ADDRESS
+    if "identity_not_allowed" in cause:
+        otherwise = NODE_ID
     return f"{_line(cause)}; {CONNECTION_REMEDIES.get(refusal.partition(':')[0], otherwise)}"
 
 

@@ -14,6 +14,9 @@ use crate::timer::Timer;
 /// clients.
 pub(crate) const CALLS_MAX: u32 = 1 << 16;
 
+/// The node id that the generator presents, unless a measurement names another.
+pub(crate) const NODE_ID: &str = "load";
+
 /// An engine with one node, and a timer to bound its waits.
 pub(crate) struct EventLoop {
     pub(crate) engine: Engine,
@@ -28,19 +31,20 @@ impl EventLoop {
         cluster: &str,
         tls: Option<Arc<tls::Material>>,
     ) -> Result<EventLoop, String> {
-        EventLoop::with_limits(engine, cluster, tls, Limits::default())
+        EventLoop::with_limits(engine, cluster, NODE_ID, tls, Limits::default())
     }
 
     pub(crate) fn with_limits(
         engine: EngineSettings,
         cluster: &str,
+        node_id: &str,
         tls: Option<Arc<tls::Material>>,
         limits: Limits,
     ) -> Result<EventLoop, String> {
         let mut engine = Engine::new(engine).map_err(|error| error.to_string())?;
         let settings = NodeSettings {
             cluster: cluster.to_owned(),
-            node_id: "load".to_owned(),
+            node_id: node_id.to_owned(),
             advertise: String::new(),
             roles: Vec::new(),
             limits,

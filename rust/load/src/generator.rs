@@ -19,7 +19,7 @@ use ztransport_proto::Limits;
 use crate::bodies::Bodies;
 use crate::clock::{nanos, now_nanos};
 use crate::connect::Connects;
-use crate::event_loop::{CALLS_MAX, EventLoop};
+use crate::event_loop::{CALLS_MAX, EventLoop, NODE_ID};
 use crate::histogram::{self, Histogram};
 use crate::measure;
 use crate::names;
@@ -204,7 +204,9 @@ impl Clients {
             limits.request_window_count = CALLS_MAX;
         }
         let settings = EngineSettings::default();
-        let mut event_loop = EventLoop::with_limits(settings, &spec.cluster, spec.tls()?, limits)?;
+        let node_id = spec.node_id.as_deref().unwrap_or(NODE_ID);
+        let mut event_loop =
+            EventLoop::with_limits(settings, &spec.cluster, node_id, spec.tls()?, limits)?;
         let target = spec.target()?;
         let pattern: Box<dyn Pattern> = match spec.pattern {
             Kind::Request => Box::new(Requests::new(&mut event_loop, spec, &target)?),

@@ -99,6 +99,9 @@ pub(crate) struct Spec {
     #[serde(default = "groups")]
     groups: Vec<String>,
     pub(crate) cluster: String,
+    /// The generator's node id, for a server that binds node ids to certificates.
+    #[serde(default)]
+    pub(crate) node_id: Option<String>,
     pub(crate) pattern: Kind,
     pub(crate) subject: String,
     pub(crate) payload_bytes: usize,
