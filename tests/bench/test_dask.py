@@ -121,9 +121,10 @@ def test_two_generators_load_one_broker_and_their_histograms_merge(cluster):
 def test_a_cluster_verifies_its_hops_with_gateway_and_broker_on_different_workers(cluster):
     first, second, *_ = cluster.workers
     place = [f"broker={first}", f"gateway={second}"]
-    runs = cluster.measure(pattern="cluster", variant="mtls", in_flight=4, place=place, **SHORT)
+    own = {"pattern": "cluster", "brokers": 2, "variant": "mtls", "in_flight": 4, "place": place}
+    runs = cluster.measure(**own, **SHORT)
     hops = runs.run.manifest["cluster_hops"]["mtls"]
-    assert [(one["security"], one["payload_visible"]) for one in hops] == [("mtls", False)] * 2
+    assert [(one["security"], one["payload_visible"]) for one in hops] == [("mtls", False)] * 3
     assert all(runs["cpu_us_gateway"] > 0)
 
 

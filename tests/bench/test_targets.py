@@ -17,7 +17,7 @@ import pytest
 import ztransport_bench
 from tests.support import grpc_project
 from tests.support.grpc_project import METHOD, ORDER, command
-from ztransport import certs
+from ztransport import certs, sync
 from ztransport_bench import proxies
 from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
@@ -122,6 +122,30 @@ def test_the_capacity_option_saturates_zt1_servers_and_errors_name_a_wrong_clust
         r"\nwith [\d,]+ in flight +messages/s +vs a ", str(ztransport_bench.answer(runs))
     )
     assert "Against a, b is inconclusive in throughput" in str(ztransport_bench.answer(runs))
+
+
+def test_a_server_that_binds_node_ids_is_measured_with_the_node_id_that_its_refusal_asks_for():
+    authority = certs.create_authority("orders")
+    (folder := Path("orders")).mkdir()
+    authority.write(folder)
+    for name in ("server", "shop"):
+        authority.issue([f"{name}.example", "127.0.0.1"]).write(folder, name)
+    tls = sync.TLSConfig(
+        certificate_chain_path="orders/server.chain.pem",
+        private_key_path="orders/server.key.pem",
+        trust=("orders/ca.pem",),
+        client_auth="required",
+        node_identities={"*": "{node_id}.example"},
+    )
+    callers = set()
+    with sync.open_node("127.0.0.1:0", cluster="orders", node_id="server", tls=tls) as node:
+        node.handle("put", lambda message: callers.add(message.peer.node_id))
+        url = f"mine=zts://{node.address}?cluster=orders&ca=orders/ca.pem"
+        url += "&cert=orders/shop.chain.pem&key=orders/shop.key.pem"
+        with pytest.raises(BenchError, match=r"identity_not_allowed.*add &node_id=NAME"):
+            ztransport_bench.measure(target=url, method="put", **SHORT)
+        ztransport_bench.measure(target=f"{url}&node_id=shop", method="put", connections=2, **SHORT)
+    assert callers == {"shop"}
 
 
 def test_a_target_is_judged_at_its_rate_before_it_gets_any_closed_loop(server):

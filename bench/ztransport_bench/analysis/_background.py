@@ -44,7 +44,7 @@ def _ordinary_s(windows: Sequence[Record], manifest: Record) -> float:
     custom = manifest["scenario"].get("custom") or {}
     connections = max(custom.get("connections", 1), custom.get("publishers", 1))
     idle_s = sum(one["between"]["seconds"] for one in windows)
-    cores = IDLE_CORES + CONNECTION_CORES * connections
+    cores = IDLE_CORES * custom.get("brokers", 1) + CONNECTION_CORES * connections
     gaps_s = sum(GAP_CPU_S + CLOSE_CPU_S * _closes(window, custom) for window in windows)
     return float(CPU_S_MIN + gaps_s + cores * idle_s)
 

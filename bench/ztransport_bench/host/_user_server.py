@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from functools import cached_property
 
@@ -16,6 +17,8 @@ STOPPED = (0, -signal.SIGTERM, -signal.SIGKILL)
 class UserServer(Role):
     """A `Role` whose children count as part of it, and whose log stays out of errors."""
 
+    _log_bytes_max: int | None = None
+
     @cached_property
     def tree(self) -> ProcessTree:
         """The server and its descendants."""
@@ -25,7 +28,14 @@ class UserServer(Role):
         """Quote nothing, because the record keeps the error of a variant that is skipped."""
         return "see its standard error, which is printed at the end of the run"
 
+    def end_log(self) -> None:
+        """Discard what the server writes from now on."""
+        if self._log_bytes_max is None and self._errors.exists():
+            self._log_bytes_max = self._errors.stat().st_size
+
     def close_into(self, log: ServerLog) -> None:
         """Stop the server, and hand over what it wrote to standard error."""
         self.close()
+        if self._log_bytes_max is not None:
+            os.truncate(self._errors, self._log_bytes_max)
         log.collect(self._errors, has_crashed=self._process.returncode not in STOPPED)

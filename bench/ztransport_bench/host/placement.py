@@ -25,7 +25,16 @@ __all__ = [
 ROLES = ("generator", "client_proxy", "server_proxy", "gateway", "broker")
 ON_CLIENT = ("generator", "client_proxy")
 GATEWAY_SIDECAR, BROKER_SIDECAR = SIDECAR_ROLES = "gateway_sidecar", "broker_sidecar"
-"""The roles of a mesh's inner proxies. A record counts their CPU time as the server proxy's."""
+"""The roles of a mesh's inner proxies."""
+_BROKERS_MAX = 9
+FOLLOWERS = tuple(f"follower_{number}" for number in range(1, _BROKERS_MAX))
+FOLLOWER_SIDECARS = tuple(f"{role}_sidecar" for role in FOLLOWERS)
+COUNTED_AS = {
+    **{role: role for role in ROLES},
+    **dict.fromkeys((*SIDECAR_ROLES, *FOLLOWER_SIDECARS), "server_proxy"),
+    **dict.fromkeys(FOLLOWERS, "broker"),
+}
+"""For each role, the one of `ROLES` that has its CPU time. A record's readers add up only those."""
 DEVICES = Path("/sys/devices")
 SLOW_SHARE = 0.9
 """A core is slow below this share of the fastest. Cores of one kind differ by a few percent."""
@@ -34,11 +43,21 @@ Placement = dict[str, int]
 Siblings = Callable[[int], set[int]]
 
 
-def placement(generators: int = 1, own: int = 0, *, is_cluster: bool = False) -> Placement:
+def placement(
+    generators: int = 1, own: int = 0, *, is_cluster: bool = False, followers: int = 0
+) -> Placement:
     """Return each role's core on this machine, for load generator number `own` of `generators`."""
     usable = sorted(os.sched_getaffinity(0))
     quota, speed = machine.cpu_quota(), speeds(usable)
-    return assigned(usable, siblings_of, quota, generators, speed=speed, is_cluster=is_cluster)[own]
+    return assigned(
+        usable,
+        siblings_of,
+        quota,
+        generators,
+        speed=speed,
+        is_cluster=is_cluster,
+        followers=followers,
+    )[own]
 
 
 def assigned(
@@ -49,12 +68,14 @@ def assigned(
     *,
     speed: Mapping[int, float] | None = None,
     is_cluster: bool = False,
+    followers: int = 0,
 ) -> list[Placement]:
     """Return the core of each process role, as one mapping for each load generator of a machine.
 
     The first generator and the server get a core each. Spare cores go to further generators, then
     to a cluster's gateway, then to the server's proxy, then to the clients' proxies, then to both
-    sidecars. A role without one shares the core of the server or generator that it belongs to.
+    sidecars, then to the followers. A role without one shares the core of the server or generator
+    that it belongs to.
 
     Cores of a higher `speed` are taken first. A core is not spare if it is slower than the
     server's, a hardware thread of a used core, or beyond the CPU quota.
@@ -75,8 +96,21 @@ def assigned(
     own = [{"generator": core, "client_proxy": next(spare, core)} for core in clients]
     if is_cluster:
         left = list(spare)
-        shared |= zip(SIDECAR_ROLES, left[:2] if left[1:] else (gateway, server), strict=True)
+        sidecars = left[:2] if left[1:] else [gateway, server]
+        shared |= zip(SIDECAR_ROLES, sidecars, strict=True)
+        shared |= _of_followers(followers, [one for one in left if one not in sidecars], shared)
     return [roles | shared for roles in own]
+
+
+def _of_followers(count: int, left: list[int], first: Placement) -> Placement:
+    """Place followers and their sidecars. Without a core left, they share the first broker's."""
+    spare = iter(left)
+    own = [next(spare, None) for _ in range(count)]
+    placed = {}
+    for core, role, sidecar in zip(own, FOLLOWERS, FOLLOWER_SIDECARS, strict=False):
+        placed[role] = first["broker"] if core is None else core
+        placed[sidecar] = first[BROKER_SIDECAR] if core is None else next(spare, core)
+    return placed
 
 
 def speeds(usable: list[int], devices: Path = DEVICES) -> dict[int, float]:

@@ -18,7 +18,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -197,9 +197,11 @@ class Role(Program):
         readable = poller.poll(wait_s * 1e3)
         data = os.read(self.fileno(), READ_BYTES_MAX) if readable else b""
         if not data:
-            what = "ended" if readable else f"said nothing for {seconds_max:.0f} s"
-            raise BenchError(f"{self.title} {what}: {self.last_words()}")
+            raise self._failure("ended" if readable else f"said nothing for {seconds_max:.0f} s")
         self._buffer += data
+
+    def _failure(self, what: str) -> BenchError:
+        return BenchError(f"{self.title} {what}: {self.last_words()}")
 
     def tell(self, message: object) -> None:
         """Send a message as one line of JSON."""
@@ -218,6 +220,22 @@ class Role(Program):
         """Send one JSON line and return the parsed reply. Raises BenchError as `line` does."""
         self.tell(message)
         return self.answer()
+
+
+def answers(roles: Iterable[Role], seconds_max: float) -> Iterator[tuple[Role, Any]]:
+    """Yield the first answer of each process as it comes, since one may wait for one that fails.
+
+    Raises BenchError as `Role.line` does.
+    """
+    silent = {role.fileno(): role for role in roles}
+    while silent:
+        poller = select.poll()
+        for descriptor in silent:
+            poller.register(descriptor, select.POLLIN)
+        if not (ready := poller.poll(seconds_max * 1e3)):
+            raise next(iter(silent.values()))._failure(f"said nothing for {seconds_max:.0f} s")
+        role = silent.pop(ready[0][0])
+        yield role, role.answer(seconds_max)
 
 
 @contextmanager

@@ -38,7 +38,7 @@ def changed(
     variants.resolved(names, {}, [one for one in without if one != "relay"])
     longer = 1.0 if seconds is None else seconds / (profile.open_s + profile.closed_s)
     if only:
-        profile = profile.with_rows(without=())
+        profile = profile.with_rows(without=(), without_variants=())
     if blocks and blocks > profile.blocks:
         profile = profile.with_rows(blocks=None)
     if seconds is not None:

@@ -9,7 +9,8 @@ A variant encrypts the hop between client and server. Only in the pattern `clust
 `mtls` also encrypt the hop from gateway to broker. That pattern has two more variants. In
 `gateway-tls`, TLS ends in the gateway, with plaintext behind it. `proxy-sidecars` is a service
 mesh: TLS ends at a proxy in front, and gateway and broker each have a sidecar proxy, with mutual
-TLS between the two.
+TLS between the two. A cluster's broker may have followers, which it reaches as the gateway reaches
+it: with the same security, and in a mesh through a sidecar of each.
 
 gRPC has the same variants, in separate processes, except those that need two proxies or a proxy
 without HTTP/2. It also has `edge`, where ztransport's edge terminates TLS, checks a token and a
@@ -20,10 +21,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import pairwise
 from typing import NamedTuple
 
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.plan import _topology
 from ztransport_bench.plan.targets import GRPC, ZT, Target
 from ztransport_bench.proxies import KINDS, Tool
 
@@ -88,6 +89,8 @@ class Variant:
     """Whether the server is a gateway whose hop to the broker is secured like its listener."""
     _is_before: bool = False
     """Whether its servers run the code of `--before`."""
+    followers: int = 0
+    """The brokers of a cluster besides the one that its gateway dials."""
 
     @property
     def _side(self) -> str:
@@ -97,6 +100,8 @@ class Variant:
     @property
     def group(self) -> str:
         """The name shared by the variants that serve the same workloads, and so start together."""
+        if self.followers:
+            return f"{CLUSTER} of {1 + self.followers}"
         return CLUSTER if self.is_cluster else self.protocol
 
     @property
@@ -106,21 +111,29 @@ class Variant:
 
     def hops(self, *, via_gateway: bool = False) -> list[Hop]:
         """List the connections that a request passes, from the client to the broker."""
-        roles, securities = ["client"], [self.dialled]
+        path = self._path("gateway" if via_gateway else "broker")
+        sources = ["client", *(process.role.title for process in path)]
+        return [Hop(sources[at], one.role.title, one.listens) for at, one in enumerate(path)]
+
+    def _path(self, entry: str) -> list[_topology.Process]:
+        """List the processes that a request passes. `entry` is "broker" or "gateway"."""
+        listeners = []
         if self.encrypts_between_proxies:
-            roles.append("client proxy")
-            securities.append(MTLS if self.is_mutual else TLS)
-        if self.has_front:
-            roles.append(EDGE if self.shape == EDGE else "proxy")
-            securities.append(PLAIN)
-        if via_gateway or self.is_cluster:
-            roles.append("gateway")
-            securities.append(self.behind_gateway)
+            listeners.append((_topology.CLIENT_PROXY, self.dialled))
+            listeners.append((_topology.FRONT_PROXY, MTLS if self.is_mutual else TLS))
+        elif self.has_front:
+            front = _topology.FRONT_EDGE if self.shape == EDGE else _topology.FRONT_PROXY
+            listeners.append((front, self.dialled))
+        if entry == "broker" and not self.is_cluster:
+            return _topology.chained([*listeners, (_topology.DIALLED_BROKER, self.listened)])
+        listeners.append((_topology.GATEWAY, self.listened))
         if self.has_sidecars:
-            roles += ["gateway sidecar", "broker sidecar"]
-            securities += [MTLS, PLAIN]
-        ends = pairwise([*roles, "broker"])
-        return [Hop(*two, security) for two, security in zip(ends, securities, strict=True)]
+            listeners += [(_topology.OUTBOUND_SIDECAR, PLAIN), (_topology.INBOUND_SIDECAR, MTLS)]
+        return _topology.chained([*listeners, (_topology.INNER_BROKER, self.behind_gateway)])
+
+    def _brokers(self, entry: str) -> list[_topology.Broker]:
+        """List the broker at the end of `_path`, and then its followers."""
+        return _topology.brokers(self._path(entry), self.followers)
 
     @property
     def behind_gateway(self) -> str:

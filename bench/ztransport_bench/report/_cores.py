@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from ztransport_bench.analysis._placement import core_of, of_servers
+from ztransport_bench.analysis._placement import brokers, core_of, of_servers
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Scene
-from ztransport_bench.host.placement import SIDECAR_ROLES
+from ztransport_bench.host.placement import FOLLOWER_SIDECARS, SIDECAR_ROLES
 from ztransport_bench.plan.variants import VARIANTS
 from ztransport_bench.report import words
 
@@ -20,8 +20,8 @@ def sentences(manifest: Record, scenes: Sequence[Scene]) -> str:
         is_cluster = scene.workload in manifest["scenario"].get("cluster", ())
         subject = "A cluster's servers" if is_cluster else "The other servers"
         _, shares = facts.setdefault(subject, (len(servers), {}))
-        for role, name in _proxies(scene):
-            shares[name] = core_of(manifest, scene.workload, role) in servers
+        for role, name in _proxies(manifest, scene):
+            shares[name] = shares.get(name) or core_of(manifest, scene.workload, role) in servers
     clauses = {subject: _clause(*own) for subject, own in facts.items()}
     if len(distinct := set(clauses.values())) == 1:
         clauses = {"The servers": distinct.pop()}
@@ -37,16 +37,19 @@ def with_latency(manifest: Record, scenes: Sequence[Scene]) -> str:
 def is_shared(manifest: Record, scene: Scene) -> bool:
     """Whether any proxy ran on a server's core."""
     servers = of_servers(manifest, scene.workload)
-    return any(core_of(manifest, scene.workload, role) in servers for role, _ in _proxies(scene))
+    return any(
+        core_of(manifest, scene.workload, role) in servers for role, _ in _proxies(manifest, scene)
+    )
 
 
-def _proxies(scene: Scene) -> Iterator[tuple[str, str]]:
+def _proxies(manifest: Record, scene: Scene) -> Iterator[tuple[str, str]]:
     """Yield the role and the description of each proxy on the server's side."""
     for variant in filter(None, (VARIANTS.get(costs.variant) for costs in scene.costs)):
         if variant.has_front:
             yield "server_proxy", "the proxy in front"
         if variant.has_sidecars:
-            yield from ((role, "each sidecar") for role in SIDECAR_ROLES)
+            others = FOLLOWER_SIDECARS[: brokers(manifest, scene.workload) - 1]
+            yield from ((role, "each sidecar") for role in (*SIDECAR_ROLES, *others))
 
 
 def _clause(count: int, shares: dict[str, bool]) -> str:

@@ -35,6 +35,7 @@ THREE_DIGITS_US = 100
 Column = tuple[str, Callable[[Costs], str]]
 NO_CPU: Column = "CPU", lambda _: "unknown"
 CORES: Column = "server cores", lambda row: _figure(row.server_cores)
+_FOLLOWERS: Column = "followers' part", lambda row: _figure(row.followers_cpu_us)
 _P99: Column = "p99", lambda row: words.supported_duration(row._judged_p99_us)
 BYTES: Column = "MB/s", lambda row: words.count(row.bytes_per_second and row.bytes_per_second / 1e6)
 
@@ -116,6 +117,7 @@ def costs(scene: Scene) -> Grid:
         columns += [
             _change(scene, st.SERVER_CPU),
             *(_role(one) for one in st.ROLES if one in present),
+            *([_FOLLOWERS] if any(row.followers_cpu_us for row in scene.costs) else []),
             CORES,
         ]
     if any(row.unbroken for row in scene.costs):

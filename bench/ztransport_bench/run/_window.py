@@ -73,6 +73,7 @@ def _numbers(measured: Measured) -> Record:
         "in_flight_capped": result["in_flight_capped"],
         "cpu_us": spent.cpu_us_per(result["completed"]),
         **({"between": measured.between} if measured.between else {}),
+        **({"followers": measured.followers} if measured.followers else {}),
         "steal_share": round(spent.steal_share, 4),
         "foreign_share": spent.foreign_share,
         "generator_busy_share": round(spent.generator_busy_share, 4),

@@ -179,6 +179,8 @@ class Measured:
     """The `seconds` since the previous window of the user's server, and its `cpu_s` in them."""
     memory_bytes: Sequence[int] = ()
     """The server's memory in each second of a sustained load."""
+    followers: Mapping[str, object] | None = None
+    """What the record says of the followers, if there are any."""
 
 
 def merged(results: Sequence[Result]) -> Result:

@@ -1,4 +1,7 @@
-"""The cluster's broker: ztransport's own, with the handler of the workload `cluster-json`."""
+"""The cluster's broker: ztransport's own, with the handler of the workload `cluster-json`.
+
+With followers, its echo replicates each message first.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.broker import open_broker
+from ztransport_bench.run import _replication
 
 __all__ = ["LIMITS", "handle"]
 
@@ -33,17 +37,25 @@ async def handle(message: zt.Message) -> bytes:
 
 
 async def _serve(options: argparse.Namespace) -> None:
-    async with open_broker(
+    opening = open_broker(
         options.listen,
         cluster=options.cluster,
-        node_id="broker",
+        node_id=options.node_id,
         tls=serving.tls_of(options),
         limits=zt.Limits(**LIMITS),
-    ) as broker:
-        broker.node.handle("echo", lambda message: message.payload)
-        broker.node.handle(SUBJECT, handle)
-        await serving.ended(broker.node.address, with_stdin=options.end_with_stdin)
+    )
+    async with opening as broker, serving.tasks() as tasks:
+        node, leader = broker.node, _replication.Leader()
+        node.handle_stream(_replication.STREAM, _replication.follow)
+        for address in options.follower:
+            await tasks.start(leader.feed, node, address)
+        node.handle("echo", leader.append if options.follower else lambda message: message.payload)
+        node.handle(SUBJECT, handle)
+        await serving.ended(node.address, with_stdin=options.end_with_stdin)
+        tasks.cancel_scope.cancel()
 
 
 if __name__ == "__main__":
-    serving.run(_serve, serving.options("broker", "Run the broker of a benchmark."), None)
+    parser = serving.options("broker", "Run the broker of a benchmark.")
+    parser.add_argument("--follower", action="append", default=[], help="host:port; repeatable")
+    serving.run(_serve, parser, None)

@@ -29,6 +29,11 @@ class Capture:
         self.connections.append((towards, back))
         return towards.extend, back.extend
 
+    @property
+    def has_traffic(self) -> bool:
+        """Whether the server has replied on any connection."""
+        return any(back for _, back in self.connections)
+
     def found(self, payload: bytes) -> dict[str, object]:
         """Describe the hop: its security, whether `payload` is readable, and TLS's parameters."""
         used = [(bytes(towards), bytes(back)) for towards, back in self.connections if back]

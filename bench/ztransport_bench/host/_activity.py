@@ -1,0 +1,76 @@
+"""Observes from outside whether processes still have work, and how they are connected."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+from ztransport_bench.host import environment
+
+POLL_S = 0.0003
+
+Ports = tuple[int, int]
+"""The local and the remote port of a TCP connection."""
+
+
+def await_sleep(pids: Collection[int], seconds_max: float) -> bool:
+    """Wait until no thread of these processes runs or waits for a core; False at the timeout."""
+    end = time.monotonic() + seconds_max
+    while True:
+        # One process may wake another that was already inspected. Its own clock shows that.
+        used_ns = sum(map(environment.cpu_ns, pids))
+        if not any(map(_is_runnable, pids)) and used_ns == sum(map(environment.cpu_ns, pids)):
+            return True
+        if time.monotonic() > end:
+            return False
+        time.sleep(POLL_S)
+
+
+def _is_runnable(pid: int) -> bool:
+    try:
+        stats = [(task / "stat").read_bytes() for task in Path(f"/proc/{pid}/task").iterdir()]
+    except OSError:  # The process has ended, or a thread has: its clock then shows the work.
+        return False
+    return any(stat.rpartition(b") ")[2].startswith(b"R") for stat in stats)
+
+
+class Links:
+    """Finds the TCP connections that lead directly from one group of processes to another."""
+
+    def __init__(self) -> None:
+        self._sockets = set[str]()
+        self._found: list[Ports] = []
+
+    def between(self, groups: Sequence[Collection[int]]) -> list[Ports]:
+        """List them. The kernel's table is slow to read, so only a new socket causes that."""
+        sockets = {name for pids in groups for pid in pids for name in _sockets_of(pid)}
+        if not sockets <= self._sockets:
+            owners = {
+                ports: number
+                for number, pids in enumerate(groups)
+                for pid in pids
+                for ports in _connections_of(pid)
+            }
+            self._sockets = sockets
+            self._found = [own for own, one in owners.items() if owners.get(own[::-1], one) != one]
+        return self._found
+
+
+def _sockets_of(pid: int) -> Iterator[str]:
+    with suppress(OSError):
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(OSError):
+                if (name := str(descriptor.readlink())).startswith("socket:"):
+                    yield name
+
+
+def _connections_of(pid: int) -> list[Ports]:
+    with suppress(psutil.Error):
+        process = psutil.Process(pid)
+        read = getattr(process, "net_connections", None) or process.connections  # before psutil 6
+        return [(one.laddr.port, one.raddr.port) for one in read("tcp") if one.raddr]
+    return []
