@@ -12,6 +12,7 @@ from ztransport_bench.run.schedule import Schedule
 
 BRIEF = workloads.profile("brief").resolved({})
 RATES = {"cluster-echo": [2_000], "cluster-64k": [400], "cluster-publish": [2_000]}
+RATES["cluster-replicated"] = [1_000]
 
 
 class SlowRun(runner._Run):
@@ -25,11 +26,11 @@ class SlowRun(runner._Run):
         self.now, self.slowness, self.connected = 0.0, slowness, set()
 
     def _start(self, generation):
-        self.now += 2 * self.slowness
+        self.now += 4 * self.slowness
         self._session.generation, self.connected = generation, set()
 
     def _prepare(self):
-        self.now += 6 * self.slowness
+        self.now += 9 * self.slowness
         found = dict.fromkeys(BRIEF.workloads, Calibration(5e-4, {}, False, 0.0, least_rate=1e4))
         return Schedule(BRIEF, found, RATES, 1)
 
@@ -53,11 +54,11 @@ def test_every_row_keeps_its_blocks_within_the_time_limit(
     run = SlowRun(slowness)
     monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: run.now))
     run.measure()
-    assert run.now <= 150
+    assert run.now <= 200
     rows, windows = defaultdict(list), run._record.windows
     for one in (one for one in windows if one["variant"] != "reference"):
         rows[one["workload"], one["load"]].append(one)
-    assert len(rows) == 9
+    assert len(rows) == 11
     published = sum(one["variant"] == "tls" for one in rows["cluster-publish", "open"])
     assert published == 12  # windows of 125 messages, for a p99
     for (workload, _), own in rows.items():

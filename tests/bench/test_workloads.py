@@ -116,17 +116,17 @@ def test_only_variants_that_are_compared_with_each_other_share_a_seed_for_arriva
 
 
 def test_the_default_run_ends_within_four_and_a_half_minutes():
-    assert QUICK.seconds_max <= 255
+    assert QUICK.seconds_max <= 270
 
 
 def test_the_list_gives_a_profiles_minutes_with_calibration_and_connecting():
     rows = {name: minutes for name, *_, minutes in listing._profiles()}
-    assert (rows["brief"], rows["quick"]) == ("2", "4")
+    assert (rows["brief"], rows["quick"]) == ("3", "4")
 
 
-def test_the_brief_run_ends_within_150_seconds_with_six_blocks_of_every_workload():
+def test_the_brief_run_ends_within_200_seconds_with_six_blocks_of_every_workload():
     brief = workloads.profile("brief")
-    assert brief.seconds_max <= 150
+    assert brief.seconds_max <= 200
     assert min(len(brief.blocks_of(name)) for name in brief.workloads) == 6
 
 
