@@ -116,9 +116,9 @@ class Limits:
     """
 
     message_bytes_max: int = 4 << 20
-    """Maximum size of a message: 64 KiB to 1 GiB."""
+    """Maximum size of a message: 64 KiB to 1 GiB. A larger one raises `LimitExceeded`."""
     connection_bytes_max: int = _NotGiven(32 << 20)
-    """Maximum bytes of one peer's unread messages and outstanding requests.
+    """Maximum bytes of one peer's unread messages and outstanding requests, plus 256 for each.
 
     It is at least four times ``message_bytes_max``. When it is reached, the peer waits. Replies and
     messages that the application has received are not included.
@@ -129,7 +129,10 @@ class Limits:
     Beyond it, the handlers of new streams wait. Running streams continue.
     """
     request_window_count: int = 1_024
-    """Maximum outstanding requests per peer and subject; four times as many in total."""
+    """Maximum outstanding requests per peer and subject; four times as many in total.
+
+    Further requests wait in the caller's queue.
+    """
     subjects_max: int = 8_192
     """Maximum subjects that one peer uses at a time. It may use any number in turn.
 
@@ -137,15 +140,18 @@ class Limits:
     subject can use about 1 KiB of memory.
     """
     subject_window_count: int = 65_536
-    """Maximum unread one-way messages per peer and subject."""
+    """Maximum unread one-way messages per peer and subject. Beyond it, the sender waits."""
     streams_max: int = 1_024
-    """Maximum streams that one peer may have open."""
+    """Maximum streams that one peer may have open. Beyond it, the peer gets `LimitExceeded`."""
     stream_window_count: int = 65_536
-    """Maximum unacknowledged messages per stream."""
+    """Maximum unacknowledged messages per stream. Beyond it, the sender waits."""
     metadata_bytes_max: int = 4_096
-    """Maximum size of a message's metadata."""
+    """Maximum size of a message's metadata. More raises `LimitExceeded`.
+
+    No limit allows a value above 65,535 bytes. A key above 255 bytes is a `ConfigurationError`.
+    """
     hello_timeout_ms: int = 2_000
-    """Timeout for the peer's HELLO after the TLS handshake."""
+    """Timeout for the peer's HELLO after the TLS handshake. It raises `HandshakeTimeout`."""
     ping_interval_ms: int = 5_000
     """Interval between keepalive pings."""
     liveness_timeout_ms: int = _NotGiven(15_000)
@@ -165,15 +171,22 @@ class Limits:
     60 s for clients and a growing interval for servers.
     """
     grpc_liveness_timeout_ms: int = _NotGiven(0)
-    """Silence that ends a gRPC connection; 0 for 120 s, or ``liveness_timeout_ms`` if changed."""
+    """Silence that ends a gRPC connection.
+
+    0 means ``liveness_timeout_ms`` if changed. Otherwise a server waits 120 s for a silent client,
+    and a client 15 s for a silent server.
+    """
     grpc_write_stall_ms: int = 0
     """Time that a gRPC client may not read; 0 for 120 s, or ``write_stall_ms`` if changed."""
     handshake_timeout_ms: int = 5_000
-    """Timeout for the TLS handshake."""
+    """Timeout for the TLS handshake. It raises `HandshakeTimeout`."""
     connect_timeout_ms: int = 5_000
-    """Timeout for connecting, per address."""
+    """Timeout for connecting, per address. It raises `ConnectFailed`."""
     write_stall_ms: int = 10_000
-    """Time after which a peer that reads nothing from its socket is disconnected."""
+    """Time after which a peer that reads nothing from its socket is disconnected.
+
+    Its replies are dropped. Over ZT/1, a slow link or a buffering proxy does not count as a stall.
+    """
     linger_ms: int = 1_000
     """How long a refused peer's input is discarded, so that it can read the error."""
     connection_age_max_ms: int = 0
@@ -185,18 +198,29 @@ class Limits:
     retire_timeout_ms: int = 60_000
     """Time for running calls to finish on a connection that is being replaced.
 
-    It also limits the handlers of one-way messages whose Zeebe sender has shut down.
+    Those that take longer are aborted. It also limits the handlers of one-way messages whose Zeebe
+    sender has shut down.
     """
     connections_max: int = 10_000
-    """Maximum accepted connections."""
+    """Maximum accepted connections of a node.
+
+    A further one is closed, and the node logs it. The client gets `ConnectionLost` or
+    `HandshakeTimeout` at once.
+    """
     handshakes_max: int = 2_048
-    """Maximum accepted connections whose handshake is not complete."""
+    """Maximum accepted connections of a node whose handshake is not complete.
+
+    Beyond it, a stalled handshake is closed, or else new connections wait. A plaintext edge allows
+    8,192.
+    """
     handshakes_per_source_max: int = 1_024
-    """Maximum incomplete handshakes from one source address."""
+    """Maximum incomplete handshakes from one source address. A plaintext edge allows 8,192."""
     pending_calls_max: int = 65_536
     """Maximum calls per peer that wait for a connection or for credit.
 
-    If they are forwarded, one client can use at most half of this and of ``pending_bytes_max``.
+    Further calls raise `Overloaded`. If they are forwarded, one client can use at most half of this
+    and of ``pending_bytes_max``. A batch of ``request_many`` counts as its first request, so it may
+    have any size.
     """
     pending_bytes_max: int = _NotGiven(64 << 20)
     """Maximum bytes per peer of calls that wait for a connection or for credit."""
@@ -211,9 +235,16 @@ class Limits:
     assembly_grace_ms: int = 10_000
     """Time after which a partly received message must keep the minimum rate."""
     assembly_bytes_per_second_min: int = 4_096
-    """Minimum rate of a partly received message. A slower peer is disconnected."""
+    """Minimum rate of a partly received message.
+
+    A slower peer is disconnected with `ConnectionLost`. With TLS the link must be up to a third
+    faster, because only complete records count.
+    """
     overhead_burst: int = 1_000
-    """Frames without content that a peer may send at once; at least the default."""
+    """Frames without content that a peer may send at once; at least the default.
+
+    A peer that exceeds this or ``overhead_per_second`` is disconnected.
+    """
     overhead_per_second: int = 100
     """Frames without content that a peer may send per second; at least the default."""
     unknown_ids_max: int = 1_000

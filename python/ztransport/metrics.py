@@ -63,12 +63,36 @@ GAUGES: Final = {
     "certificate_expiry_timestamp_seconds": ("When a certificate expires", ("certificate",)),
     "ca_expiry_timestamp_seconds": ("When a CA above the node's certificate expires", ("issuer",)),
     "revocation_list_expiry_timestamp_seconds": ("When a CA's list expires", ("issuer",)),
-    "broker_unacknowledged_messages": ("Messages that connected subscribers still need", ()),
-    "broker_queued_messages": ("Messages in a broker's queues", ()),
+    "broker_unacknowledged_messages": (
+        (
+            "The backlog: messages that a connected subscriber has not acknowledged. A partition "
+            "without a connected subscriber counts the messages that wait for one"
+        ),
+        (),
+    ),
+    "broker_queued_messages": (
+        (
+            "Messages in a broker's queues, including those for disconnected subscribers and for "
+            "the old processes of a deploy"
+        ),
+        (),
+    ),
     "broker_queued_bytes": ("Bytes of payload in a broker's queues", ()),
     "broker_topics": ("Topics that a broker has", ()),
-    "broker_absent_subscribers": ("Disconnected subscribers for which a broker keeps a place", ()),
-    "broker_disagreeing_gateways": ("Gateways that disagree on the brokers or partitions", ()),
+    "broker_absent_subscribers": (
+        (
+            "Node ids of disconnected subscribers that have a place, or are declared for a topic "
+            "that nobody has used yet"
+        ),
+        (),
+    ),
+    "broker_disagreeing_gateways": (
+        (
+            "Connected gateways whose partitions or brokers differ from another's, or whose "
+            "partitions differ from the broker's"
+        ),
+        (),
+    ),
     **_cluster.GAUGES,
 }
 COUNTERS: Final = {

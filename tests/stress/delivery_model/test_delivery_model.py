@@ -1,4 +1,12 @@
-"""Runs the model-based test of message delivery with many seeds; tests/core runs only a few."""
+"""Runs the model-based test of message delivery with many seeds; tests/core runs only a few.
+
+A Hypothesis state machine sends, reads, holds, acknowledges, cancels and closes in random order,
+with real nodes. It uses plaintext, up to four streams and messages of up to 60 kB, and breaks no
+connections.
+
+Repeat a failure with `--seed N --minutes 0`. The seed fixes the steps but not their timing, so a
+race may need several runs.
+"""
 
 import itertools
 import time

@@ -3,6 +3,11 @@
 In `node`, a busy node calls itself, while some calls time out or fail. `deployment` is a soak of
 brokers, gateways and gossiping services under a light load, with errors, restarts, pauses, new
 certificates, and clients that come and go.
+
+That soak has two brokers and two gateways. Both subscribers must get each confirmed message once. A
+process that never restarts must not grow in memory, descriptors or threads from the second third of
+the run to the last. The load is light, so the machine may be busy. It covers neither the edge nor
+the crash of a broker.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""No operation leaves Python objects or native memory behind, however it ends."""
+"""No operation leaves Python objects or native memory behind, however it ends.
+
+A small leak disappears in resident memory for hours, and `gc` sees neither integers nor strings. So
+leak tests count `sys.getallocatedblocks` and the bytes in use by glibc's `malloc`.
+
+This test repeats each operation with each way to end, over the three protocols, a gateway and an
+edge. Add a new operation to `tests/support/operations.py`, and to the table in
+`tests/support/leaks.py`.
+"""
 
 import os
 import subprocess

@@ -1,6 +1,13 @@
 """Service resumes after every outage of the table, for every client, habit and distance.
 
 Forty rows run at once, which takes about five minutes and half a core.
+
+The rows are the combinations of outage, client, calling habit and round trip in
+`tests/support/recovery/rows.py`. Real nodes share one process, and a link in front of each delays,
+holds back or loses its bytes. Silent connections end after 3 seconds instead of 15. From the start
+of the outage, no hop may carry more than twice the payloads that the client was given, plus a
+constant for dials. A row that misses a bound runs once more, among fewer others. `make test-slow`
+runs a seeded sample.
 """
 
 import random
