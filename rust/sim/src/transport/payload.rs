@@ -23,9 +23,10 @@ pub(crate) fn build_payload(number: u64, behaviour: Behaviour, bytes: u64) -> Ve
         Behaviour::After(nanos) => nanos,
         Behaviour::Fail => FAIL,
     };
-    let mut payload = [number.to_le_bytes(), behaviour.to_le_bytes()].concat();
-    let length = payload.len().max(bytes as usize);
-    payload.resize(length, number as u8);
+    let head = [number.to_le_bytes(), behaviour.to_le_bytes()].concat();
+    // In a test build `resize` writes byte by byte, which would take half of a simulation's time.
+    let mut payload = vec![number as u8; head.len().max(bytes as usize)];
+    payload[..head.len()].copy_from_slice(&head);
     payload
 }
 
