@@ -5,14 +5,14 @@ job=
 stage() {
     local start=$SECONDS status=0 result=passed
     "$@" || { status=$? result=FAILED; }
-    printf '%5d s  %s  %s\n' $((SECONDS - start)) "$result" "$*" | tee -a "$scratch/times"
+    printf '%5d s  %s  %s\n' $((SECONDS - start)) "$result" "$*${where:-}" | tee -a "$scratch/times"
     return "$status"
 }
 
 # Job control gives the stage a process group to end it by, and keeps SIGINT for its tests.
 background() {
     set -m
-    stage "$@" </dev/null &>"$scratch/output" &
+    where=" (in the background)" stage "$@" </dev/null &>"$scratch/output" &
     job=$!
     set +m
 }
