@@ -33,9 +33,11 @@ def test_importing_ztransport_loads_no_submodule_that_is_documented_as_a_separat
         ("ztransport", "cryptography grpc numpy trio typer typing_extensions"),
         ("ztransport.grpc", "grpc"),
         ("ztransport.edge", "argon2 grpc joserfc ldap3"),
+        ("ztransport.cli", "argon2 cryptography trio"),
+        ("ztransport_bench.cli", "cryptography matplotlib trio"),
     ],
 )
-def test_annotations_load_no_heavy_package(module, packages):
+def test_a_module_loads_no_heavy_package_that_it_may_not_need(module, packages):
     loaded = output_of(f"import sys, {module}; print(*sys.modules)").split()
     assert set(loaded) & set(packages.split()) == set()
 

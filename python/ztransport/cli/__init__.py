@@ -51,9 +51,13 @@ _add_group("tokens", tokens)
 _add_group("access", access)
 
 
+def _print_version(*_: object, **__: object) -> None:
+    typer.echo(f"ztransport {zt.__version__}")
+
+
 def _show_version(wanted: bool) -> None:
     if wanted:
-        typer.echo(f"ztransport {zt.__version__}")
+        _print_version()
         raise typer.Exit
 
 
@@ -209,5 +213,6 @@ def main() -> None:
         # Its imports, records and charts make many objects and little garbage. The measured
         # processes keep Python's default.
         gc.set_threshold(100_000)
-    run(app, "ztransport", None)
+    # The version needs no parser, whose construction loads Pydantic.
+    run(_print_version if sys.argv[1:] == ["--version"] else app, "ztransport", None)
     sys.exit(0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import typer
 
@@ -13,7 +13,7 @@ from ztransport._errors import redacted
 from ztransport.cli._terminal import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
 FAILED: Final = 1
 MISTAKE: Final = 2
@@ -31,7 +31,7 @@ def new_app() -> typer.Typer:
     )
 
 
-def run(app: typer.Typer, program: str, arguments: Sequence[str] | None) -> None:
+def run(app: Callable[..., Any], program: str, arguments: Sequence[str] | None) -> None:
     """Run an application. Return if the command succeeds, and exit the process otherwise."""
     _open_standard_streams()
     try:
