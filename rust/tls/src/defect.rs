@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use crate::certificate::Purpose;
 use crate::error::{Error, ErrorKind};
+use crate::purpose::Purpose;
 
 const NEW_KEY: &str = "make a new key, such as ECDSA P-256, and issue a certificate for it";
 pub(crate) const OTHER_CA: &str =
@@ -112,6 +112,7 @@ impl Defect {
     /// What the owner of a leaf can do if one of its CAs has this defect.
     pub(crate) fn remedy_for_ca(&self) -> &'static str {
         match self {
+            Self::Malformed => "remove it",
             Self::WeakKey(_) => OTHER_CA_KEY,
             Self::OldVersion | Self::LacksRole(_) => OTHER_CA,
             _ => self.remedy(),

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
 
-use crate::certificate::{Certificate, Purpose};
+use crate::certificate::Certificate;
 use crate::config::Profile;
 use crate::defect::Defect;
+use crate::purpose::Purpose;
 use crate::{profile, unreadable};
 
 /// One defect of a certificate.

@@ -7,11 +7,12 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::CertificateDer;
 
 use crate::anchors::Anchors;
-use crate::certificate::{Certificate, Purpose};
+use crate::certificate::Certificate;
 use crate::config::{CHAIN_CERTIFICATES_MAX, Profile};
 use crate::defect::{Defect, SIGN_AGAIN};
 use crate::error::{Error, ErrorKind};
 use crate::profile::{self, unfit_ca};
+use crate::purpose::Purpose;
 use crate::signed::{has_supported_algorithm, is_signed_by};
 use crate::weakness;
 

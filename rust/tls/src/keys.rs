@@ -6,12 +6,13 @@ use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::{CertifiedKey, SigningKey};
 
-use crate::certificate::{Certificate, Purpose};
+use crate::certificate::Certificate;
 use crate::certificates;
 use crate::config::{CHAIN_CERTIFICATES_MAX, Options, Profile, Source};
 use crate::error::{Error, ErrorKind};
 use crate::private_key::PrivateKey;
 use crate::profile;
+use crate::purpose::Purpose;
 use crate::source::Content;
 use crate::store_entries;
 use crate::unreadable;

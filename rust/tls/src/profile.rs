@@ -1,10 +1,11 @@
 //! The checks that each certificate profile adds to the verification of the certification path.
 
-use crate::certificate::{Certificate, Presented, Purpose};
+use crate::certificate::{Certificate, Presented};
 use crate::config::Profile;
 use crate::defect::{Defect, OTHER_CA};
 use crate::error::{Error, ErrorKind};
 use crate::identity::spiffe_domain;
+use crate::purpose::Purpose;
 use crate::weakness;
 
 /// Whether `profile` refuses a certificate with this defect in both TLS roles.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use crate::certificate::Purpose;
 use crate::keys::Credentials;
+use crate::purpose::Purpose;
 use crate::verify::is_valid_for_host;
 
 /// The server's certificates. The first is the default, used when none matches the client's SNI.

@@ -17,13 +17,14 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use webpki::EndEntityCert;
 
-use crate::certificate::{Certificate, Name, Presented, Purpose, listed};
+use crate::certificate::{Certificate, Name, Presented, listed};
 use crate::config::{ClientAuth, Options, Profile};
 use crate::error::{Error, ErrorKind};
 use crate::identity::{IdentityFilter, spiffe_domain};
 use crate::keys::Credentials;
 use crate::path::{Trust, VerifiedIssuers};
 use crate::profile::check_leaf;
+use crate::purpose::Purpose;
 use crate::verifier_state;
 
 /// The certificate verifier for both TLS roles.
