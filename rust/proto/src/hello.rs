@@ -18,6 +18,18 @@ pub const LAZY_ACK: u64 = 2;
 /// The capability bit of a node that understands the flag REFUSED on STREAM_RESET (W-97).
 pub const STREAM_REFUSAL: u64 = 4;
 
+/// The capability bit of a node that accepts gossip after its own GOAWAY (W-99).
+pub const LATE_GOSSIP: u64 = 8;
+
+/// The mark of a dialer that has opened this connection only for gossip (W-98).
+pub const GOSSIP_ONLY: u64 = 16;
+
+/// The mark of a connection for gossip that the acceptor may list in place of its dialer (W-98).
+pub const STAND_IN: u64 = 32;
+
+/// The capability bits that this side sets on every connection.
+const CAPABILITIES: u64 = BYTE_CREDIT | LAZY_ACK | STREAM_REFUSAL | LATE_GOSSIP;
+
 /// The local node's identity and limits, which it advertises in HELLO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -278,6 +290,11 @@ pub fn are_valid_roles(roles: &[String]) -> bool {
 /// peer refuses the handshake.
 #[must_use]
 pub fn encode(settings: &Settings) -> Vec<u8> {
+    encode_marked(settings, 0)
+}
+
+/// Like [`encode`], with `marks`: capability bits that describe one connection.
+pub(crate) fn encode_marked(settings: &Settings, marks: u64) -> Vec<u8> {
     let Settings {
         cluster,
         node_id,
@@ -292,6 +309,8 @@ pub fn encode(settings: &Settings) -> Vec<u8> {
     put(&mut body, tag::NODE_ID, &[node_id.as_bytes()]);
     put(&mut body, tag::ADVERTISE, &[advertise.as_bytes()]);
     put_limits(&mut body, limits);
+    let capabilities = (CAPABILITIES | marks).to_le_bytes();
+    put(&mut body, tag::CAPABILITIES, &[&capabilities]);
     put_roles(&mut body, roles);
     body
 }
@@ -307,7 +326,6 @@ fn put_limits(body: &mut Vec<u8>, limits: &Limits) {
     put(body, tag::CONNECTION, &[&eight(limits.connection_bytes_max)]);
     put(body, tag::METADATA, &[&four(limits.metadata_bytes_max)]);
     put(body, tag::LIVENESS, &[&four(limits.liveness_timeout_ms)]);
-    put(body, tag::CAPABILITIES, &[&eight(BYTE_CREDIT | LAZY_ACK | STREAM_REFUSAL)]);
 }
 
 fn put_roles(body: &mut Vec<u8>, roles: &[String]) {

@@ -33,7 +33,7 @@ impl Connection {
         self.phase = Phase::Open;
         if self.role == Role::Acceptor {
             self.refusal = None;
-            self.put_hello();
+            self.put_hello(0);
         }
         if let Some(body) = self.deferred_goaway.take() {
             self.put_goaway(&body);

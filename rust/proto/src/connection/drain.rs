@@ -22,9 +22,10 @@ use super::Connection;
 use super::input::Frame;
 use crate::buffer::Reader;
 use crate::error::{Error, Reason};
-use crate::event::{Event, SendError};
+use crate::event::{Body, Event, SendError};
 use crate::fault::FaultCode;
 use crate::frame::{Header, Kind, LAST, read_reason, reason_body};
+use crate::hello::LATE_GOSSIP;
 use crate::stream::Stream;
 use crate::table::Phase;
 
@@ -44,6 +45,8 @@ pub(super) struct Confirmations {
     /// Whether the peer has sent a CONFIRM frame with the flag LAST, which promises that it starts
     /// no new request, one-way message or stream.
     last_received: bool,
+    /// The number of gossip messages that we have sent after LAST. Nobody waits for them.
+    late_gossip: u64,
 }
 
 impl Connection {
@@ -88,6 +91,26 @@ impl Connection {
             text: frame.payload(2..frame.len()),
         });
         Ok(())
+    }
+
+    /// Whether the peer has sent GOAWAY, and still accepts gossip (W-99).
+    #[must_use]
+    pub fn takes_late_gossip(&self) -> bool {
+        self.refusal == Some(SendError::GoingAway) && self.peer.capabilities & LATE_GOSSIP != 0
+    }
+
+    /// Sends a one-way message on the subject of gossip, even after the peer's GOAWAY (W-99).
+    ///
+    /// Late gossip waits for our CONFIRM with LAST. It then overtakes no message of the user, so the
+    /// peer's count cannot include it in place of one.
+    pub fn send_gossip(&mut self, subject: &str, body: Body<'_>) -> Result<(), SendError> {
+        let refusal = self.refusal;
+        let is_late = self.takes_late_gossip() && self.confirmations.last_sent;
+        self.refusal = refusal.filter(|_| !is_late);
+        let sent = (self.subject(subject)).and_then(|number| self.send(number, body, &[]));
+        self.refusal = refusal;
+        self.confirmations.late_gossip += u64::from(is_late && sent.is_ok());
+        sent
     }
 
     /// Whether the connection can close without loss: nothing is in flight in either direction, and
@@ -174,7 +197,8 @@ impl Connection {
     /// These may be lost if the connection breaks.
     #[must_use]
     pub fn unconfirmed(&self) -> u64 {
-        let undelivered = self.statistics.sent.sends.messages - self.confirmations.peer_delivered;
+        let awaited = self.statistics.sent.sends.messages - self.confirmations.late_gossip;
+        let undelivered = awaited.saturating_sub(self.confirmations.peer_delivered);
         undelivered.min(self.subjects.unconsumed())
     }
 

@@ -118,6 +118,12 @@ impl Connection {
     /// minimum limits that every peer supports.
     #[must_use]
     pub fn new(role: Role, settings: Arc<Settings>, now: Time) -> Self {
+        Self::marked(role, settings, now, 0)
+    }
+
+    /// Like [`new`](Self::new), with `marks` such as [`hello::GOSSIP_ONLY`] in a dialer's HELLO.
+    #[must_use]
+    pub fn marked(role: Role, settings: Arc<Settings>, now: Time, marks: u64) -> Self {
         let limits = &settings.limits;
         let min_rate = MinimumRate {
             grace_ms: limits.assembly_grace_ms,
@@ -169,13 +175,13 @@ impl Connection {
         };
         if is_dialer {
             connection.output.put_preface(&PREFACE);
-            connection.put_hello();
+            connection.put_hello(marks);
         }
         connection
     }
 
-    fn put_hello(&mut self) {
-        let body = hello::encode(&self.settings);
+    fn put_hello(&mut self, marks: u64) {
+        let body = hello::encode_marked(&self.settings, marks);
         self.output
             .put_control(Header::new(Kind::Hello, 0, 0, 0), &body);
     }

@@ -15,6 +15,8 @@ use crate::zeebe::{self, Compression};
 pub enum Protocols {
     /// Only ZT/1.
     Zt,
+    /// Only ZT/1, for a dialled connection whose HELLO has these marks (W-98).
+    MarkedZt(u64),
     /// Only Zeebe's protocol.
     Zeebe(Compression),
     /// Only the server side of an external codec (gRPC), for accepted connections.
@@ -55,6 +57,7 @@ impl Codec {
     pub fn new(role: Role, protocols: Protocols, settings: Arc<Settings>, now: Time) -> Self {
         match protocols {
             Protocols::Zt => Self::Zt(Connection::new(role, settings, now)),
+            Protocols::MarkedZt(marks) => Self::Zt(Connection::marked(role, settings, now, marks)),
             Protocols::Zeebe(compression) => Self::zeebe(role, settings, compression, now),
             Protocols::External(factory) => Self::External(factory.accept(settings, now)),
             Protocols::ExternalClient(client) => Self::External(client.connect(settings, now)),

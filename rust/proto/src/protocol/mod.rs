@@ -478,6 +478,17 @@ impl Codec {
             Err(NO_ONE_WAY))
     }
 
+    /// See [`Connection::send_gossip`].
+    pub fn send_gossip(&mut self, subject: &str, body: Body<'_>) -> Result<(), SendError> {
+        self.zt().ok_or(NO_ONE_WAY)?.send_gossip(subject, body)
+    }
+
+    /// See [`Connection::takes_late_gossip`].
+    #[must_use]
+    pub fn takes_late_gossip(&self) -> bool {
+        per_protocol!(self, _codec => _codec.takes_late_gossip(), false, false)
+    }
+
     /// Treats an incoming Zeebe request as a one-way message, which looks the same on the wire.
     /// Returns `false` if the request is unknown or the protocol is not Zeebe's.
     pub fn treat_as_one_way(&mut self, id: u64) -> bool {

@@ -1,9 +1,10 @@
 //! Draining: a graceful shutdown loses no call or one-way message.
 
 use ztransport_proto::frame::{Kind, LAST};
-use ztransport_proto::{Event, FaultCode, Limits, Role, Time};
+use ztransport_proto::hello::{GOSSIP_ONLY, LATE_GOSSIP, STAND_IN};
+use ztransport_proto::{Body, Connection, Event, FaultCode, Limits, Role, SendError, Time};
 
-use crate::support::{Pair, connected_with_subject, frame, pattern};
+use crate::support::{End, Pair, connected_with_subject, frame, hello_frame, pattern, settings};
 
 fn send_goaway(pair: &mut Pair) {
     pair.dialer.connection.goaway(FaultCode::ShuttingDown, "");
@@ -107,4 +108,50 @@ fn w_56_a_peer_that_has_half_closed_is_still_pinged() {
         end.timeout(Time::ZERO.after_millis(millis)).unwrap();
         assert!(ping(end.write(Time::ZERO.after_millis(millis))), "{millis}");
     }
+}
+
+#[test]
+fn w_98_only_the_dialers_hello_has_the_marks_of_a_connection_for_gossip() {
+    let marks = GOSSIP_ONLY | STAND_IN;
+    let mut pair = Pair::before_handshake(Limits::default(), Limits::default());
+    let own = settings("a", Limits::default());
+    pair.dialer.connection = Connection::marked(Role::Dialer, own, Time::ZERO, marks);
+    pair.exchange();
+    let received = |end: &End| end.connection.peer().unwrap().capabilities & marks;
+    assert_eq!([&pair.acceptor, &pair.dialer].map(received), [marks, 0]);
+}
+
+fn send_gossip(end: &mut End) -> Result<(), SendError> {
+    (end.connection).send_gossip("zt/gossip", Body::Borrowed(b"ping"))
+}
+
+#[test]
+fn w_99_only_gossip_follows_goaway_and_it_never_counts_as_unconfirmed() {
+    let mut pair = Pair::with_subject(Limits::default());
+    pair.dialer.send(1, &pattern(200_000)).unwrap();
+    (pair.acceptor.connection).goaway(FaultCode::ShuttingDown, "");
+    let goaway = pair.acceptor.write(pair.now);
+    pair.dialer.read(pair.now, &goaway).unwrap();
+    assert!(send_gossip(&mut pair.dialer).is_err(), "it would overtake");
+    pair.exchange();
+    pair.acceptor.take_events();
+    send_gossip(&mut pair.dialer).unwrap();
+    assert_eq!(pair.dialer.connection.unconfirmed(), 0);
+    assert_eq!(pair.dialer.send(1, b"x"), Err(SendError::GoingAway));
+    pair.exchange();
+    let events = pair.acceptor.take_events();
+    assert!(matches!(events[..], [_, Event::Send { .. }]), "{events:?}");
+    assert!(pair.acceptor.connection.is_drained());
+}
+
+#[test]
+fn w_99_a_peer_without_the_capability_gets_no_gossip_after_its_goaway() {
+    let mut hello = hello_frame(&settings("old", Limits::default()));
+    let tag = hello.windows(4).rposition(|bytes| bytes == [12, 0, 8, 0]);
+    hello[tag.unwrap() + 4] &= !(LATE_GOSSIP as u8);
+    let goaway = frame(Kind::GoAway, 0, 0, 0, &[5, 0]);
+    let mut end = End::new(Role::Dialer, settings("new", Limits::default()));
+    end.read(Time::ZERO, &[hello, goaway].concat()).unwrap();
+    end.write(Time::ZERO);
+    assert_eq!(send_gossip(&mut end), Err(SendError::GoingAway));
 }
