@@ -80,6 +80,10 @@ impl Node {
     /// earlier report about this member applies any more. Having to do so repeatedly means that
     /// another live member has the same name, so this member then stops (G-35).
     pub(super) fn start_new_generation(&mut self, now: Time, generation: u64) {
+        if self.is_draining {
+            self.departed = true;
+            return;
+        }
         self.count_generation(now);
         if self.recent_generations > GENERATIONS_MAX {
             return self.end(EventKind::NameLost);
@@ -115,6 +119,12 @@ impl Node {
             .max(1);
         self.recent_generations = recent as u32 + 1;
         self.generation_started = now;
+    }
+
+    /// Records that the application is shutting down. Another member with this name is then most
+    /// likely its replacement, so this one departs silently instead of reclaiming the name (G-35).
+    pub const fn note_draining(&mut self) {
+        self.is_draining = true;
     }
 
     /// Stops the local member and reports why to the application, without notifying the cluster.

@@ -251,3 +251,23 @@ fn g_22_a_joiner_knows_every_member_as_soon_as_the_seeds_table_has_arrived() {
     assert!(cluster.nodes[2].is_joined());
     assert_eq!(cluster.nodes[2].view().present(), 3);
 }
+
+#[test]
+fn g_35_a_draining_member_departs_silently_for_its_replacement() {
+    let mut cluster = TestCluster::joined(2);
+    cluster.nodes[1].note_draining();
+    cluster.run(10_000);
+    assert_eq!(cluster.nodes[0].view().present(), 2);
+    let mut identity = identity_with_seed(2, 77);
+    identity.address = address(3);
+    let mut replacement = Node::new(Settings::default(), &identity, cluster.now).unwrap();
+    let sid = replacement.sid();
+    (replacement.join(cluster.now, &[address(2), address(1)])).unwrap();
+    cluster.nodes.push(replacement);
+    cluster.run(10_000);
+    assert!(cluster.nodes[1].is_departed());
+    let mut events = std::iter::from_fn(|| cluster.nodes[1].poll_event());
+    assert!(events.all(|event| event.kind != EventKind::NameLost));
+    assert_eq!(cluster.nodes[2].sid(), sid);
+    assert_eq!(cluster.nodes[2].view().present(), 2);
+}

@@ -1,9 +1,9 @@
 //! The choice between UDP and connections, and the timing of gossip rounds.
 
-use crate::support::{FakeSender, TestCluster, address, identity, key, node};
+use crate::support::{self, FakeSender, TestCluster, address, identity, key, node};
 use ztransport_gossip::member::{REACH_DATAGRAM, REACH_STREAM};
 use ztransport_gossip::wire::{Header, Kind, Message};
-use ztransport_gossip::{Node, Settings, Time, Transmit, Via};
+use ztransport_gossip::{Drop, Node, Settings, Time, Transmit, Via};
 
 fn sent(node: &mut Node) -> Vec<Transmit> {
     let mut out = Vec::new();
@@ -135,4 +135,24 @@ fn g_52_a_leave_is_gossiped_every_20_ms_at_first_and_then_every_200_ms() {
     // are sent, and then 200 ms.
     assert_eq!(rounds, [0, 20, 40, 240]);
     assert!(cluster.nodes[0].is_departed());
+}
+
+#[test]
+fn g_21_a_joiner_that_udp_does_not_reach_joins_by_the_copy_of_its_hello_on_a_connection() {
+    let (mut seed, mut joiner) = (node(1), node(2));
+    joiner.join(Time::ZERO, &[address(1)]).unwrap();
+    let hello = support::sent(&mut joiner).remove(0).bytes;
+    let mut exchange = |via| {
+        deliver(&mut seed, Time::ZERO, via, &mut hello.clone());
+        let mut reply = support::sent(&mut seed).remove(0).bytes;
+        let handled = match via {
+            Via::Datagram => joiner.handle_datagram(Time::ZERO, address(1), &mut reply),
+            Via::Stream => joiner.handle_streamed(Time::ZERO, address(1), &mut reply),
+        };
+        handled.map(|()| sent(&mut joiner)[0].via)
+    };
+    assert_eq!(exchange(Via::Datagram), Ok(Via::Datagram));
+    assert_eq!(exchange(Via::Datagram), Err(Drop::Replay));
+    assert_eq!(exchange(Via::Stream), Ok(Via::Stream));
+    assert!(exchange(Via::Stream).is_err());
 }
