@@ -150,6 +150,14 @@ class Log:
         else:
             self._peers.write(logging.WARNING, (UNTAKEN, subject, sender), subject)
 
+    def misdirected(self, subject: str, sender: str) -> None:
+        """Log that one-way messages are dropped, because their connection is only for gossip."""
+        text = (
+            "one-way messages on %r from %s are dropped, because their connection carries only"
+            " gossip: the sender must connect to this node's address"
+        )
+        self._peers.write(logging.WARNING, (text, subject, sender), (subject, "misdirected"))
+
     def abandoned(self, subject: str) -> None:
         """Log that a one-way message is lost, because its handler's task ended before it did."""
         parts = "a one-way message on %r is unfinished: its handler was cancelled", subject

@@ -1,53 +1,24 @@
 """Membership on networks that are set up wrongly: addresses, lost UDP, balancers and IPv6."""
 
-import logging
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from itertools import chain, repeat
 
 import pytest
 
-import ztransport as zt
 from tests.support.balancer import balancer
 from tests.support.ipv6 import needs_ipv6
+from tests.support.members import join, member, names, open_node, warnings
 from tests.support.waiting import until
 from ztransport.cluster import _base
 
 pytestmark = pytest.mark.slow
 
-KEY = bytes(32)
-# The failure timeout is long, so that no member is declared dead because the machine is busy.
-QUICK = zt.ClusterSettings(probe_interval_ms=100, probe_timeout_ms=40, failure_timeout_ms=60_000)
 TRANSPORTS = pytest.mark.parametrize("transport", ["udp", "tcp"])
-
-
-def open_node(name, address="127.0.0.1:0", **more):
-    return zt.open_node(address, cluster="tests", node_id=name, tls=None, drain_timeout=0, **more)
-
-
-def join(node, *seeds, **more):
-    return zt.open_cluster(node, seeds=seeds, key=KEY, settings=QUICK, leave_timeout=0, **more)
-
-
-@asynccontextmanager
-async def member(name, *seeds, address="127.0.0.1:0", advertise=None, **more):
-    async with (
-        open_node(name, address, advertise=advertise) as node,
-        join(node, *seeds, **more) as cluster,
-    ):
-        yield cluster
-
-
-def warnings(caplog):
-    return [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING]
 
 
 async def warned(caplog, words):
     await until(lambda: any(words in line for line in warnings(caplog)))
-
-
-def names(cluster):
-    return [each.name for each in cluster.members]
 
 
 @TRANSPORTS
@@ -83,7 +54,11 @@ async def test_a_member_that_only_tcp_reaches_is_reported_and_its_check_is_close
     ):
         await warned(caplog, f"ada: member cyd at {published} answers only over TCP")
         await warned(caplog, f"cyd: member ada at {ada.node.address} answers only over TCP")
-        await until(lambda: ada.node.peer_count == view.statistics().streams)
+
+        def dialled():
+            return ada.statistics().streams + view.statistics().streams
+
+        await until(lambda: ada.node.statistics().connections == dialled())
 
 
 @TRANSPORTS

@@ -15,6 +15,9 @@ use crate::value::Value;
 pub enum PeerEvent {
     /// An inbound connection has completed the protocol handshake and become a new peer.
     Accepted,
+    /// An inbound connection for gossip may be listed as a peer while its node has no other (W-98).
+    /// Any other such connection is never reported. This event may be repeated.
+    StandIn,
     /// An inbound connection failed: a listener refused the dialer, or the dialer refused the
     /// listener.
     Refused {
@@ -125,6 +128,20 @@ pub enum PeerEvent {
         count: u64,
         /// The cause.
         error: Failure,
+    },
+    /// One-way messages of an application have arrived on a connection for gossip, and are dropped.
+    Misdirected {
+        /// The subject of the last of them.
+        subject: String,
+        /// The number of messages.
+        count: u64,
+        /// A description of their sender.
+        sender: String,
+    },
+    /// Gossip is dropped, because the node is no member. This is reported once for a connection.
+    GossipIgnored {
+        /// A description of its sender.
+        sender: String,
     },
     /// The event loop has not run for so long that the node's peers may have disconnected.
     LoopBlocked {

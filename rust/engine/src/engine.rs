@@ -1008,7 +1008,12 @@ impl<O: Os> Engine<O> {
     ) -> Result<(), Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let turn = &mut self.turn;
-        (turn.members).open(&turn.connections.reactor, &mut turn.nodes, slot, settings)
+        (turn.members).open(&turn.connections.reactor, &mut turn.nodes, slot, settings)?;
+        for connection in turn.connections.of_node(slot) {
+            turn.offer_stand_in(connection);
+        }
+        turn.settle();
+        Ok(())
     }
 
     /// The membership of a node.
@@ -1034,7 +1039,7 @@ impl<O: Os> Engine<O> {
         let turn = &mut self.turn;
         if let Ok(slot) = turn.nodes.slot_of(node) {
             for peer in turn.members.close(&turn.connections.reactor, slot) {
-                turn.close_peer(peer);
+                turn.close_gossip_peer(peer);
             }
         }
     }

@@ -23,6 +23,7 @@ use crate::material::Material;
 use crate::peer::departed;
 use crate::peer::entry::{HandleRef, PeerEntry, new_peer_handle};
 use crate::peer::handle::PeerHandle;
+use crate::peer::listing::Listing;
 use crate::routing::context::Context;
 use crate::routing::node::{Excused, NodeEntry};
 use crate::routing::routes::Routes;
@@ -111,7 +112,7 @@ impl NodeCore {
             handler_waiters: Vec::new(),
             peer_waiters: Vec::new(),
             peer_changes: 0,
-            peer_count: 0,
+            listing: Listing::default(),
             drained: false,
         };
         let opened = engine
@@ -406,7 +407,7 @@ impl NodeCore {
         let mut peers: Vec<_> = self.engine.get().with(py, |core| {
             let peers = core.engine.peers(self.key).into_iter();
             peers
-                .filter_map(|peer| core.peer(peer)?.handle_ref.upgrade(py))
+                .filter_map(|peer| core.listed_peer(peer)?.handle_ref.upgrade(py))
                 .collect()
         })?;
         peers.retain(|peer_handle| peer_handle.get().is_up());
@@ -421,7 +422,7 @@ impl NodeCore {
 
     /// The number of connected peers.
     fn _peer_count(&self, py: Python<'_>) -> PyResult<usize> {
-        Ok(self.with(py, |node| node.peer_count)?.unwrap_or(0))
+        Ok(self.with(py, |node| node.listing.count())?.unwrap_or(0))
     }
 
     /// Records that a cluster member has joined (`is_present`), or has left or failed. Unused peers

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use ztransport_proto::Codec;
 use ztransport_proto::buffer::{append, release};
-use ztransport_proto::hello::{Hello, Settings};
+use ztransport_proto::hello::{GOSSIP_ONLY, Hello, Settings};
 use ztransport_proto::protocol::{HalfClose, Protocols};
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
 use super::filter::Filter;
-use super::state::{CloseReason, Phase, ReadHalf, Shutdown, Usage, WriteHalf};
+use super::state::{CloseReason, Gossip, Phase, ReadHalf, Shutdown, Usage, WriteHalf};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, InboundKey, PeerKey};
 use crate::limits::{
@@ -100,9 +100,7 @@ pub(crate) struct Connection<O: Os> {
     /// The latest time for a GOAWAY that is deferred while our requests run.
     pub(super) goaway_at: Option<Time>,
     pub(super) lingered_bytes: usize,
-    /// The number by which the peer's messages on this connection refer to the gossip subject, once
-    /// the peer has announced it.
-    pub(crate) gossip_subject: Option<u16>,
+    pub(crate) gossip: Gossip,
     pub(crate) usage: Usage,
     pub(crate) bytes_received: u64,
     pub(crate) bytes_sent: u64,
@@ -130,6 +128,10 @@ impl<O: Os> Connection<O> {
         let (phase, limit_ms) = match parts.role {
             Role::Dialer => (Phase::Connecting, parts.limits.connect_timeout_ms),
             Role::Acceptor => (Phase::Handshaking, parts.limits.handshake_timeout_ms),
+        };
+        let gossip = Gossip {
+            is_exclusive: matches!(parts.protocols, Protocols::MarkedZt(_)),
+            ..Gossip::default()
         };
         Connection {
             key,
@@ -165,7 +167,7 @@ impl<O: Os> Connection<O> {
             has_aged: false,
             goaway_at: None,
             lingered_bytes: 0,
-            gossip_subject: None,
+            gossip,
             usage: Usage::Unknown,
             bytes_received: 0,
             bytes_sent: 0,
@@ -643,6 +645,7 @@ impl<O: Os> Connection<O> {
     /// age so that connections opened together are not replaced together.
     pub(super) fn establish(&mut self, now: Time, earlier: impl FnOnce(u64) -> u64) {
         self.is_established = true;
+        self.gossip.is_exclusive |= self.has_dialer_marked(GOSSIP_ONLY);
         if matches!(self.codec, Some(Codec::External(_) | Codec::Zeebe(_))) {
             self.set_options();
         }
@@ -671,6 +674,12 @@ impl<O: Os> Connection<O> {
     /// Returns the peer's HELLO, once it has arrived.
     pub(crate) fn hello(&self) -> Option<&Hello> {
         self.codec.as_ref().and_then(Codec::peer)
+    }
+
+    /// Whether this is an accepted connection whose dialer's HELLO has `mark` (W-98).
+    pub(crate) fn has_dialer_marked(&self, mark: u64) -> bool {
+        let is_marked = |hello: &Hello| hello.capabilities & mark != 0;
+        self.role == Role::Acceptor && self.hello().is_some_and(is_marked)
     }
 
     /// Returns the size of the largest message that the peer accepts; 0 if it does not tell.
@@ -706,7 +715,7 @@ impl<O: Os> Connection<O> {
     }
 
     /// Returns the peer's address and claimed node id, for error messages.
-    pub(super) fn describe_peer(&self) -> String {
+    pub(crate) fn describe_peer(&self) -> String {
         match self.hello().filter(|hello| !hello.node_id.is_empty()) {
             Some(hello) => format!("{} (node {})", self.address(), hello.node_id.escape_debug()),
             None => self.address(),

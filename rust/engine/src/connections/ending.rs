@@ -48,6 +48,7 @@ impl<O: Os> Connections<O> {
     /// Records the peer's GOAWAY. Returns `true` if the peer began the shutdown, and not this side.
     pub(crate) fn note_goaway(&mut self, key: ConnectionKey, invites_successor: bool) -> bool {
         let is_first = self.with(key, |conn, _| {
+            conn.gossip.is_peer_draining = !invites_successor;
             let codec = conn.codec.as_ref();
             let is_first = conn.shutdown < Shutdown::Draining
                 && codec.is_some_and(|codec| codec.state() == State::Draining);
@@ -270,6 +271,7 @@ impl<O: Os> Connection<O> {
             Graceful::Replaced | Graceful::Distrusted => {
                 (retiring, CloseReason::Retired("connection_age"), REPLACED)
             }
+            Graceful::Unused => (retiring, CloseReason::Retired("closed"), REPLACED),
             Graceful::Expired => (
                 retiring,
                 CloseReason::Retired("certificate_expired"),

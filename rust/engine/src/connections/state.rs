@@ -63,6 +63,20 @@ pub(crate) enum Usage {
     Calls,
 }
 
+/// The state of gossip on a connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gossip {
+    /// The number by which the peer's messages refer to the gossip subject, once the peer has
+    /// announced it.
+    pub(crate) subject: Option<u16>,
+    /// Whether either side has dialled the connection only for gossip (W-98).
+    pub(crate) is_exclusive: bool,
+    /// Whether the peer has sent a GOAWAY that invites no new connection.
+    pub(crate) is_peer_draining: bool,
+    /// Whether `PeerEvent::GossipIgnored` has been reported.
+    pub(crate) is_reported: bool,
+}
+
 /// The reason for which a connection is closing. A failure overrides any other reason.
 #[derive(Debug)]
 pub(super) enum CloseReason {
@@ -82,6 +96,8 @@ pub(crate) enum Graceful {
     Expired,
     /// The connection has reached its maximum age, and its successor was refused.
     Distrusted,
+    /// Gossip has dialled the connection, and no longer needs it.
+    Unused,
     /// The node has drained, except for a call on this connection whose handler waited for that.
     Drained,
     /// The peer on this connection is unauthenticated, and another peer has authenticated with the

@@ -20,6 +20,8 @@ pub(crate) enum Owner {
     Peer(PeerKey),
     /// A paused listener.
     Listener(u32),
+    /// The connections that a node has dialled for gossip.
+    Gossip(u32),
     /// No object has a timeout: the deadline only makes the engine's descriptor readable, to wake
     /// the event loop.
     Wake,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use socket2::SockAddr;
 use ztransport_grpc::Target;
+use ztransport_proto::hello::{GOSSIP_ONLY, STAND_IN};
 use ztransport_proto::protocol::Protocols;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
@@ -31,6 +32,11 @@ pub enum Protocol {
     /// ZT/1.
     #[default]
     Zt,
+    /// ZT/1 that carries only gossip (W-98). A membership dials it.
+    Gossip {
+        /// Whether the acceptor may list the connection while it has no other with this node.
+        is_stand_in: bool,
+    },
     /// Zeebe's cluster messaging.
     Zeebe,
     /// gRPC, as a client.
@@ -64,6 +70,20 @@ impl DialOptions<'_> {
         protocol: Protocol::Zt,
         server_name: None,
     };
+
+    /// Returns the options for a connection of the membership.
+    pub(crate) fn gossip(is_stand_in: bool) -> DialOptions<'static> {
+        DialOptions {
+            protocol: Protocol::Gossip { is_stand_in },
+            ..DialOptions::default()
+        }
+    }
+}
+
+impl Protocol {
+    pub(super) fn is_gossip(self) -> bool {
+        matches!(self, Protocol::Gossip { .. })
+    }
 }
 
 /// The dialling state of a peer.
@@ -137,6 +157,7 @@ impl Dial {
     pub(super) fn pool_name(&self) -> String {
         let name = match self.protocol {
             Protocol::Zt => self.address.to_string(),
+            Protocol::Gossip { .. } => format!("gossip {}", self.address),
             Protocol::Zeebe => format!("zeebe {}", self.address),
             Protocol::Grpc => format!("grpc {}", self.address),
         };
@@ -570,6 +591,8 @@ impl Peers {
 fn dialled_protocols(node: &Node, dial: &Dial) -> Result<Protocols, Failure> {
     Ok(match dial.protocol {
         Protocol::Zt => Protocols::Zt,
+        Protocol::Gossip { is_stand_in: false } => Protocols::MarkedZt(GOSSIP_ONLY),
+        Protocol::Gossip { is_stand_in: true } => Protocols::MarkedZt(GOSSIP_ONLY | STAND_IN),
         Protocol::Zeebe => Protocols::Zeebe(node.settings.zeebe.compression),
         Protocol::Grpc => {
             let authority = dial.address.authority(dial.server_name.as_deref());
@@ -587,7 +610,7 @@ fn dialling_filter(node: &Node, dial: &Dial) -> Result<Filter, Failure> {
         return Ok(Filter::plain());
     };
     let alpn = match dial.protocol {
-        Protocol::Zt => Alpn::Expected,
+        Protocol::Zt | Protocol::Gossip { .. } => Alpn::Expected,
         Protocol::Zeebe => Alpn::MayBeAbsent,
         Protocol::Grpc => Alpn::Http2,
     };

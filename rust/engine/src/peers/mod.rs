@@ -73,6 +73,11 @@ impl Peer {
         (self.dial.as_ref()).is_some_and(|dial| dial.protocol == Protocol::Grpc)
     }
 
+    /// Whether the peer was dialled for gossip.
+    pub(crate) fn is_for_gossip(&self) -> bool {
+        (self.dial.as_ref()).is_some_and(|dial| dial.protocol.is_gossip())
+    }
+
     /// Returns the peer's established connections.
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnectionKey> {
         self.former.iter().copied().chain(self.current)
@@ -272,7 +277,7 @@ impl Peers {
     ///
     /// # Errors
     /// `Configuration` for a malformed address, or a `server_name` without TLS; `ShuttingDown` if
-    /// the node is draining; `Limit` at `PEERS_MAX`.
+    /// the node is draining, except for gossip; `Limit` at `PEERS_MAX`.
     pub(crate) fn connect<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -288,7 +293,7 @@ impl Peers {
             let text = "a server_name needs TLS, and this node dials in plaintext";
             return Err(Failure::new(FailureKind::Configuration, text));
         }
-        if node.drain.stage > Stage::Serving {
+        if node.drain.stage > Stage::Serving && !options.protocol.is_gossip() {
             return Err(Failure::draining());
         }
         let dial = Dial::new(address, options);

@@ -30,6 +30,7 @@ impl<O: Os> Turn<O> {
             .connections
             .get(connection)
             .filter(|conn| conn.is_established);
+        let is_for_gossip = conn.is_some_and(|conn| conn.gossip.is_exclusive);
         let Some((peer, node)) = conn.and_then(|conn| Some((conn.peer?, conn.node))) else {
             return batch.events.clear();
         };
@@ -38,6 +39,9 @@ impl<O: Os> Turn<O> {
         self.name_subjects(connection, batch);
         self.note_goaway(connection, batch);
         self.members.take_gossip(&mut self.connections, node, batch);
+        if is_for_gossip {
+            self.refuse_calls(batch);
+        }
         if self.nodes.draining > 0 {
             self.resume_serving(node, batch);
         }
@@ -54,7 +58,7 @@ impl<O: Os> Turn<O> {
     }
 
     /// Handles a HELLO: checks the claimed identity, creates or updates the peer, and reports
-    /// `Accepted` or `Up`.
+    /// `Accepted` or `Up`, unless the connection is only for gossip.
     fn handle_hello(&mut self, connection: ConnectionKey, batch: &mut Batch) {
         if let Err(failure) = check_claim(&self.connections, &self.nodes, connection) {
             let detail = "the node id or a role does not match the certificate";
@@ -95,13 +99,17 @@ impl<O: Os> Turn<O> {
         record_claim(connections, nodes, connection);
         if dialled.is_some() {
             self.peers.up(connections, peer, connection);
-            self.members.peer_up(connections, &self.peers, node, peer);
+            self.members.peer_up(connections, node, peer, connection);
         }
-        batch.peer_events.push(match dialled {
-            Some(_) => PeerEvent::Up,
-            None => PeerEvent::Accepted,
-        });
-        batch.info = self.peers.info(connections, peer).map(Box::new);
+        if (connections.get(connection)).is_some_and(|conn| conn.gossip.is_exclusive) {
+            self.offer_stand_in(connection);
+        } else {
+            batch.peer_events.push(match dialled {
+                Some(_) => PeerEvent::Up,
+                None => PeerEvent::Accepted,
+            });
+            batch.info = self.peers.info(connections, peer).map(Box::new);
+        }
         self.announce_drain(connection);
     }
 
@@ -120,10 +128,10 @@ impl<O: Os> Turn<O> {
             for number in batch.events.iter().filter_map(named) {
                 let name = codec.peer_subject(number).to_owned();
                 if name == GOSSIP_SUBJECT {
-                    conn.gossip_subject = Some(number);
+                    conn.gossip.subject = Some(number);
                     conn.usage = conn.usage.max(Usage::Gossip);
                 } else {
-                    conn.gossip_subject.take_if(|gossip| *gossip == number);
+                    conn.gossip.subject.take_if(|gossip| *gossip == number);
                     conn.usage = Usage::Calls;
                 }
                 batch.subjects.push((number, name));

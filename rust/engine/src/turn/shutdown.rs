@@ -14,6 +14,9 @@
 //! not be served anyway, or the peer has only ever gossiped, its connection is *idle*, unless it has
 //! something else to finish or deliver. The node waits only `IDLE_GOAWAY_NANOS` for those.
 //!
+//! A member gossips throughout, and still has to leave afterwards. So its connections for gossip
+//! outlast the drain, and it may dial more in any stage.
+//!
 //! The engine cannot tell a handler's call from that of a task which polls for ever. So it accepts
 //! both while the node serves, and afterwards gives those that still run `LATE_CALL_NANOS`. It sets
 //! no other deadline: an application that has waited long enough calls [`Turn::time_out_drain`] and
@@ -34,7 +37,7 @@ use crate::limits::{
     LATE_CALL_NANOS,
 };
 use crate::os::{Os, Owner};
-use crate::peers::{Drain, Stage, down};
+use crate::peers::{Drain, Peer, Stage, down};
 use crate::value::Value;
 
 impl<O: Os> Turn<O> {
@@ -46,6 +49,7 @@ impl<O: Os> Turn<O> {
         };
         self.nodes.drain(slot).last_early_call = self.calls.last_serial();
         self.nodes.draining += 1;
+        self.members.note_draining(slot);
         self.connections.reactor.refresh_clock();
         self.nodes.close_listeners(&self.connections.reactor, slot);
         self.enter(slot, Stage::Serving);
@@ -194,7 +198,7 @@ impl<O: Os> Turn<O> {
             if stage > Stage::Serving {
                 self.calls.fail_waiting(connections, nodes, peer, &failure);
             }
-            if stage == Stage::Closing {
+            if stage == Stage::Closing && !self.peers.get(peer).is_ok_and(Peer::is_for_gossip) {
                 self.peers.stop_dialling(connections, peer, &failure);
             }
         }
@@ -286,14 +290,19 @@ impl<O: Os> Turn<O> {
     }
 
     /// Closes the connections that a draining node is still accepting and, at `Stage::Closing`, all
-    /// others. One with an excused call closes itself after that call.
+    /// others but a member's for gossip. One with an excused call closes itself after that call.
     fn close_unneeded(&mut self, slot: u32) {
         let is_over = self.nodes.stage(slot) == Stage::Closing;
         let unneeded = match is_over {
             true => self.connections.of_node(slot),
             false => self.nodes.handshaking(slot),
         };
+        let is_member = self.members.contains(slot);
         for connection in unneeded {
+            let conn = self.connections.get(connection);
+            if is_member && conn.is_some_and(|conn| conn.gossip.is_exclusive) {
+                continue;
+            }
             if is_over && self.nodes.is_excused(slot, connection) {
                 self.connections.shut_down(connection, Graceful::Drained);
             } else {
@@ -372,6 +381,6 @@ impl<O: Os> Turn<O> {
 
 /// Whether a connection has nothing to finish or deliver, and no call to expect that could be served.
 fn is_idle<O: Os>(drain: &Drain, conn: &Connection<O>) -> bool {
-    (drain.serves_nothing || conn.usage == Usage::Gossip)
+    (drain.serves_nothing || conn.gossip.is_exclusive || conn.usage == Usage::Gossip)
         && conn.codec.as_ref().is_some_and(Codec::is_idle)
 }

@@ -4,7 +4,8 @@ use std::mem::take;
 
 use pyo3::prelude::*;
 use ztransport_engine::{
-    ConnectionKey, Failure, FailureKind, NodeKey, PeerEvent, PeerInfo, PeerKey, Value,
+    ConnectionKey, Failure, FailureKind, GOSSIP_SUBJECT, NodeKey, PeerEvent, PeerInfo, PeerKey,
+    Value,
 };
 use ztransport_proto::fault::Retry;
 
@@ -35,7 +36,8 @@ pub(crate) fn handle(
         name,
     };
     match event {
-        PeerEvent::Accepted => accepted(engine, peer, node, info.take()),
+        PeerEvent::Accepted => accepted(engine, peer, node, info.take(), false),
+        PeerEvent::StandIn => stand_in(engine, peer, node),
         PeerEvent::Up => up(engine, peer, info.take()),
         PeerEvent::Ended {
             connection,
@@ -82,6 +84,14 @@ pub(crate) fn handle(
         }
         PeerEvent::Members => cluster::changed(engine, node),
         PeerEvent::Drained => drained(engine, node),
+        PeerEvent::Misdirected {
+            subject,
+            count,
+            sender,
+        } => {
+            (engine.get()).with_node(py, node, |node| node.counters.unroutable += count)?;
+            (engine.get().backend()).log(py, "misdirected", (subject, sender))
+        }
         other => log_only(engine, node, other),
     }
 }
@@ -107,6 +117,9 @@ fn log_only(engine: &Bound<'_, Engine>, node: NodeKey, event: PeerEvent) -> PyRe
             let raised = errors::failure(py, &error, Some(Retry::NotStarted));
             let arguments = (name_of(engine, node)?, raised.into_value(py));
             engine.get().backend().log(py, "refused", arguments)
+        }
+        PeerEvent::GossipIgnored { sender } => {
+            (engine.get().backend()).log(py, "untaken", (GOSSIP_SUBJECT, sender))
         }
         PeerEvent::LoopBlocked { milliseconds } => {
             let arguments = (name_of(engine, node)?, milliseconds);
@@ -168,32 +181,69 @@ fn accepted(
     peer: PeerKey,
     node: NodeKey,
     info: Option<Box<PeerInfo>>,
+    is_stand_in: bool,
 ) -> PyResult<()> {
     // The node may have closed since another thread left this event for the event loop.
     if name_of(engine, node)?.is_none() {
         return Ok(());
     }
+    let id = node_id(info.as_deref());
     let peer_handle = new_peer_handle(engine, peer, node)?;
     peer_handle.get().set_info(info.map(|info| *info));
     peer_handle.get().set_up(true);
     let handle_ref = HandleRef::Strong(peer_handle.clone_ref(engine.py()));
-    engine.get().with(engine.py(), |core| {
-        core.keep_peer(peer, PeerEntry::new(handle_ref, node));
-        core.count_peer(peer, true);
+    let entry = PeerEntry {
+        is_stand_in,
+        ..PeerEntry::new(handle_ref, node)
+    };
+    let is_listed = engine.get().with(engine.py(), |core| {
+        core.keep_peer(peer, entry);
+        core.count_peer(peer, &id)
     })?;
-    report(engine, node, Some(&peer_handle), "came", None)
+    match is_listed {
+        true => report(engine, node, Some(&peer_handle), "came", None),
+        false => Ok(()),
+    }
+}
+
+fn node_id(info: Option<&PeerInfo>) -> String {
+    info.map(|info| info.node_id.clone()).unwrap_or_default()
+}
+
+/// Gives an accepted connection for gossip a handle, unless it has one or has ended.
+fn stand_in(engine: &Bound<'_, Engine>, peer: PeerKey, node: NodeKey) -> PyResult<()> {
+    let info = engine.get().with(engine.py(), |core| {
+        let is_new = core.peer(peer).is_none() && core.engine.check_peer(peer).is_ok();
+        core.engine.peer_info(peer).filter(|_| is_new)
+    })?;
+    match info {
+        Some(info) => accepted(engine, peer, node, Some(Box::new(info)), true),
+        None => Ok(()),
+    }
+}
+
+/// Stops listing a peer if it is a stand-in, whose connection may outlast either node's drain.
+fn withdraw_stand_in(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
+    let was_listed = engine.get().with(engine.py(), |core| {
+        core.peer(peer).is_some_and(|entry| entry.is_stand_in) && core.uncount_peer(peer)
+    })?;
+    match find_peer(engine, peer)?.filter(|_| was_listed) {
+        Some((peer_handle, node)) => report(engine, node, peer_handle.as_ref(), "left", None),
+        None => Ok(()),
+    }
 }
 
 fn up(engine: &Bound<'_, Engine>, peer: PeerKey, info: Option<Box<PeerInfo>>) -> PyResult<()> {
     let Some((peer_handle, node)) = find_peer(engine, peer)? else {
         return Ok(());
     };
+    let id = node_id(info.as_deref());
     let was_up = peer_handle.as_ref().is_some_and(|peer_handle| {
         peer_handle.get().set_info(info.map(|info| *info));
         peer_handle.get().set_up(true)
     });
     engine.get().with(engine.py(), |core| {
-        core.count_peer(peer, true);
+        core.count_peer(peer, &id);
         let opening = core.peer(peer).map(|entry| {
             // After a reconnect, forget that the peer had left the cluster: its address may now
             // belong to another node, or to a member that has rejoined.
@@ -256,7 +306,7 @@ fn lost(
     if let Some(peer_handle) = &peer_handle {
         peer_handle.get().set_down(next_ms.is_none());
     }
-    engine.get().with(py, |core| core.count_peer(peer, false))?;
+    engine.get().with(py, |core| core.uncount_peer(peer))?;
     if let Some((node_id, description)) = wake_peer_waiters(engine, node, peer_handle.as_ref())?
         && needs_peers(engine, node)?
     {
@@ -344,9 +394,10 @@ fn gone(
     let Some(mut entry) = value.take::<PeerEntry>() else {
         return Ok(());
     };
+    let mut is_reported = was_connected && !entry.is_stand_in;
     let opening: Vec<_> = engine.get().with(py, |core| {
-        if let Some(node) = core.node(entry.node) {
-            node.peer_count -= usize::from(entry.is_counted);
+        if let Some((node, id)) = core.node(entry.node).zip(entry.counted_as.as_ref()) {
+            is_reported |= node.listing.remove(id, entry.is_stand_in.then_some(peer));
         }
         let tokens = entry.opening.iter();
         tokens
@@ -362,7 +413,7 @@ fn gone(
             waiter.get().resume(py, Err(raised))?;
         }
     }
-    if was_connected {
+    if is_reported {
         report(engine, entry.node, peer_handle.as_ref(), "left", error)?;
     }
     fail_senders(engine, peer)?;
@@ -386,6 +437,7 @@ fn going_away(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
     if let Some((Some(peer_handle), _)) = find_peer(engine, peer)? {
         peer_handle.get().retire(engine.py())?;
     }
+    withdraw_stand_in(engine, peer)?;
     fail_senders(engine, peer)
 }
 
@@ -406,6 +458,9 @@ fn wake_senders(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
 }
 
 fn drained(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {
+    for peer in (engine.get()).with(engine.py(), |core| core.engine.peers(node))? {
+        withdraw_stand_in(engine, peer)?;
+    }
     engine.get().with(engine.py(), |core| {
         core.update_drain(node, |entry| entry.drained = true);
     })

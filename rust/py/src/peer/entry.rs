@@ -45,8 +45,10 @@ impl HandleRef {
 pub(crate) struct PeerEntry {
     pub(crate) handle_ref: HandleRef,
     pub(crate) node: NodeKey,
-    /// Whether the peer is included in its node's count of connected peers.
-    pub(crate) is_counted: bool,
+    /// The node id under which its node's `Listing` has the peer, while it is connected.
+    pub(crate) counted_as: Option<String>,
+    /// Whether the peer is an accepted connection for gossip.
+    pub(crate) is_stand_in: bool,
     /// Whether the peer is a cluster member that has left or failed.
     pub(crate) has_left_cluster: bool,
     /// Tokens of the tasks that wait for the peer's handshake to complete.
@@ -73,7 +75,8 @@ impl PeerEntry {
         PeerEntry {
             handle_ref,
             node,
-            is_counted: false,
+            counted_as: None,
+            is_stand_in: false,
             has_left_cluster: false,
             opening: Vec::new(),
             logged_limits: BTreeSet::new(),
@@ -112,20 +115,38 @@ impl Core {
         PeerEntry::of(&mut self.engine, key)
     }
 
-    /// Updates the node's count of connected peers when a peer connects or disconnects.
-    pub(crate) fn count_peer(&mut self, peer: PeerKey, is_up: bool) {
-        let Some(entry) = self.peer(peer).filter(|entry| entry.is_counted != is_up) else {
-            return;
+    /// Adds a peer that has connected as the node `id` to its node's listing. Returns whether that
+    /// changes what is listed.
+    pub(crate) fn count_peer(&mut self, peer: PeerKey, id: &str) -> bool {
+        self.uncount_peer(peer);
+        let Some(entry) = self.peer(peer) else {
+            return false;
         };
-        entry.is_counted = is_up;
-        let node = entry.node;
-        if let Some(node) = self.node(node) {
-            node.peer_count = if is_up {
-                node.peer_count + 1
-            } else {
-                node.peer_count - 1
-            };
+        entry.counted_as = Some(id.to_owned());
+        let (node, stand_in) = (entry.node, entry.is_stand_in.then_some(peer));
+        (self.node(node)).is_some_and(|node| node.listing.add(id, stand_in))
+    }
+
+    /// Undoes [`Core::count_peer`]. Returns whether that changes what is listed.
+    pub(crate) fn uncount_peer(&mut self, peer: PeerKey) -> bool {
+        let Some(entry) = self.peer(peer) else {
+            return false;
+        };
+        let (node, stand_in) = (entry.node, entry.is_stand_in.then_some(peer));
+        let counted = entry.counted_as.take().zip(self.node(node));
+        counted.is_some_and(|(id, node)| node.listing.remove(&id, stand_in))
+    }
+
+    /// Like [`Core::peer`], but leaves out a stand-in that is not listed.
+    pub(crate) fn listed_peer(&mut self, peer: PeerKey) -> Option<&mut PeerEntry> {
+        let entry = self.peer(peer)?;
+        if entry.is_stand_in {
+            let (node, id) = (entry.node, entry.counted_as.clone()?);
+            if self.node(node)?.listing.stand_in(&id) != Some(peer) {
+                return None;
+            }
         }
+        self.peer(peer)
     }
 
     pub(crate) fn keep_peer(&mut self, peer: PeerKey, entry: PeerEntry) {

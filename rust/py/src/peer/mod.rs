@@ -4,6 +4,7 @@ mod calls;
 pub(crate) mod departed;
 pub(crate) mod entry;
 pub(crate) mod handle;
+pub(crate) mod listing;
 mod methods;
 pub(crate) mod reply;
 pub(crate) mod ticket;

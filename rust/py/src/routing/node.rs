@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use ztransport_engine::{Engine, InboundKey, NodeKey};
 
+use crate::peer::listing::Listing;
 use crate::routing::routes::{Handler, Routes};
 use crate::statistics::Counters;
 
@@ -63,8 +64,7 @@ pub(crate) struct NodeEntry {
     pub(crate) peer_waiters: Vec<u64>,
     /// How many times peers have connected or disconnected.
     pub(crate) peer_changes: u64,
-    /// How many peers are connected.
-    pub(crate) peer_count: usize,
+    pub(crate) listing: Listing,
     /// Whether the end of the engine's drain has been delivered, and so all events before it.
     pub(crate) drained: bool,
 }

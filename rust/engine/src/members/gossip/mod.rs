@@ -23,7 +23,7 @@ pub(crate) use datagrams::{Datagrams, READ_BUFFER_BYTES};
 pub(crate) use driver::Driver;
 pub use names::NAME_PROPERTY;
 pub(crate) use names::{advertised_name, with_own_name};
-pub(crate) use queues::{Command, Shared, StreamDatagram, StreamInput};
+pub(crate) use queues::{Command, Doubted, Shared, StreamDatagram, StreamInput};
 pub use queues::{End, MemberRecord};
 pub use settings::MembershipSettings;
 pub(crate) use settings::{Seed, misuse};

@@ -1,0 +1,110 @@
+"""A member that drains stays alive, gives way to its replacement, and leaves gracefully."""
+
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.members import join, member, names, open_node, warnings
+from tests.support.waiting import HANG_SECONDS, until
+
+pytestmark = pytest.mark.slow
+
+# The other member's calls, the draining member's calls, or gossip alone have dialled.
+DIALLERS = pytest.mark.parametrize("dialler", ["ada", "gate", "gossip"])
+
+
+@asynccontextmanager
+async def pair(dialler):
+    """Yield the clusters of "ada" and "gate", which gossip over TCP."""
+    async with open_node("ada") as ada, open_node("gate") as gate, AsyncExitStack() as stack:
+        first, second = (gate, ada) if dialler == "ada" else (ada, gate)
+        if dialler != "gossip":
+            await second.connect(first.address)
+        views = {
+            node: await stack.enter_async_context(join(node, first.address, transport="tcp"))
+            for node in (first, second)
+        }
+        await until(lambda: all(len(view.members) == 2 for view in views.values()))
+        yield views[ada], views[gate]
+
+
+@asynccontextmanager
+async def draining(node):
+    """Keep a node's drain running, with a call that must be answered at the end of the block."""
+    begun, released = trio.Event(), trio.Event()
+
+    async def export(_):
+        begun.set()
+        await released.wait()
+        return b"done"
+
+    async def call():
+        assert await peer.request("export", b"", timeout=None) == b"done"
+
+    async def drain():
+        assert await node.drain(HANG_SECONDS)
+
+    node.handle("export", export)
+    async with open_node("shop", None) as shop, trio.open_nursery() as tasks:
+        peer = await shop.connect(node.address, pooled=False)
+        tasks.start_soon(call)
+        await begun.wait()
+        tasks.start_soon(drain)
+        await until(lambda: node._is_draining)
+        yield
+        released.set()
+
+
+async def end_of(events, name):
+    while True:
+        event = await anext(events)
+        if event.member.name == name and event.kind in {"left", "failed"}:
+            return event.kind
+
+
+@DIALLERS
+async def test_w_99_a_member_that_drains_over_tcp_answers_probes_and_then_leaves(dialler):
+    async with pair(dialler) as (ada, gate):
+        events = ada.events()
+        async with draining(gate.node):
+            before = gate.statistics().datagrams_received
+            await until(lambda: gate.statistics().datagrams_received > before + 10)
+            gate.update_properties({"state": "draining"})
+            await until(lambda: ada.members[1].properties and ada.members[1].state == "alive")
+        await gate.leave()
+        assert await end_of(events, "gate") == "left"
+
+
+async def test_g_59_a_draining_member_is_not_reported_for_its_address(caplog):
+    async with (
+        member("ada", transport="tcp") as ada,
+        open_node("gate") as node,
+        join(node, ada.node.address, transport="tcp"),
+        draining(node),
+    ):
+        await until(lambda: ada.statistics().probes > 12)
+        assert names(ada) == ["ada", "gate"]
+        assert warnings(caplog) == []
+
+
+@pytest.mark.parametrize("transport", ["udp", "tcp"])
+async def test_g_35_a_draining_member_gives_up_its_name_and_keeps_its_groups(transport):
+    async with (
+        member("ada", transport=transport) as ada,
+        member("gate", ada.node.address, transport=transport) as old,
+    ):
+        ada.node.handle("job", lambda _: b"done")
+        await until(lambda: len(ada.members) == len(old.members) == 2)
+        group = await zt.open_group(old.node, old, where=lambda each: each.name == "ada")
+        async with (
+            draining(old.node),
+            member("gate", ada.node.address, transport=transport) as new,
+        ):
+            generation = new.own.generation
+            async for _ in old.events():
+                pass
+            await until(lambda: ada.members[-1].generation == generation)
+            assert new.own.generation == generation
+            assert await group.request("job", b"") == b"done"
