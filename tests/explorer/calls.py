@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import ztransport as zt
 from tests.explorer.run import LONG_SECONDS
 
@@ -136,3 +138,20 @@ async def upload(run, target, count=6, *, waits=True):
                     await anext(stream, None)
             finally:
                 run.ledger.acknowledged(items[: stream.acknowledged_count])
+
+
+async def call_each_peer(run, node):
+    """Make each kind of call to whatever ``node.peers`` lists. Such a peer may refuse them."""
+    ledger, peers = run.ledger, ()
+    with suppress(zt.Closed):
+        peers = node.peers
+    for peer in peers:
+        with ledger.calling(entry := ledger.entry("one-way message", may_be_refused=True)):
+            await peer.send(INLINE, payload(run, entry), timeout=LONG_SECONDS)
+            entry.is_sent = True
+        with ledger.calling(entry := ledger.entry("request", may_be_refused=True)):
+            await peer.request(INLINE, payload(run, entry), timeout=LONG_SECONDS)
+        with ledger.calling(entry := ledger.entry("stream", may_be_refused=True)):
+            async with peer.open_stream(ECHO, metadata={"key": entry.key}) as stream:
+                stream.finish()
+                await anext(stream, None)

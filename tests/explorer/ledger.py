@@ -36,6 +36,8 @@ class Entry:
     has_reply: bool = False
     is_sent: bool = False
     """Whether it is a one-way message whose `send` has returned."""
+    may_be_refused: bool = False
+    """Whether its peer may refuse it as safe to retry, even without a disturbance."""
     refusal: str = ""
     """Why the caller may assume that the work never begins."""
 
@@ -63,8 +65,8 @@ class Ledger:
         if not holds:
             self._fault(fault)
 
-    def entry(self, kind: str, flow: object = None) -> Entry:
-        entry = Entry(b"%06d" % next(self._numbers), kind, flow)
+    def entry(self, kind: str, flow: object = None, *, may_be_refused: bool = False) -> Entry:
+        entry = Entry(b"%06d" % next(self._numbers), kind, flow, may_be_refused=may_be_refused)
         self._entries[entry.key] = entry
         return entry
 
@@ -111,6 +113,7 @@ class Ledger:
         )
         # A drain gives later calls only a second, which a loaded machine may exceed.
         may_break |= "a call that began after that" in error.text
+        may_break |= entry.may_be_refused and is_safe
         if not may_break and not (self.has_tiny_limits and is_shed and is_safe):
             needed = Tolerance.RETRY_SAFE if is_safe else Tolerance.ANY
             fault = f"a {entry.kind} fails needlessly with {name} ({error.retry}): {error.text}"

@@ -319,6 +319,11 @@ class Run:
                     await node.listen(address)
                 yield node
 
+        return await self.drainable(name, opener, **more)
+
+    async def drainable(self, name, opener, **more):
+        """Like `service`, for an opener that yields a node, which can also be drained."""
+
         def drain(timeout):
             return lambda: self.spawn(f"draining {name}", lambda: block.drain(timeout))
 

@@ -243,17 +243,21 @@ async def waiters(run):
     await run.race({"time": partial(run.pause, 8)})
 
 
+def relay_to(run, node, onward):
+    """Return a handler of ``node`` that calls ``onward`` before it replies."""
+
+    async def handler(message):
+        with run.ledger.working(node, message.payload) as key:
+            await run.pause(1)
+            await request(run, onward, count=1)
+            return key
+
+    return handler
+
+
 async def chain(run, connect):
     async def relay(run, node):
-        onward = await connect(node, back.address)
-
-        async def handler(message):
-            with run.ledger.working(node, message.payload) as key:
-                await run.pause(1)
-                await request(run, onward, count=1)
-                return key
-
-        node.handle(TASK, handler)
+        node.handle(TASK, relay_to(run, node, await connect(node, back.address)))
 
     back = await run.node("back", serve)
     middle = await run.node("middle", relay)
@@ -516,14 +520,22 @@ async def broker_edge(run):
 
 @scenario()
 async def membership(run):
-    """A member calls the others through a group, and follows the cluster's events."""
-    api = run.backend.api
-    join = partial(api.open_cluster, key=bytes(32), leave_timeout=0.02)
+    """A seed calls its group and its `peers`, and a client calls a member that may call the seed.
+
+    The run's seed chooses the transport, and whether gossip needs a connection of its own.
+    """
+    api, transport = run.backend.api, run.random.choice(["udp", "tcp"])
+    has_own_connection = run.random.random() < (0.7 if transport == "tcp" else 0.1)
+    join = partial(api.open_cluster, key=bytes(32), transport=transport, leave_timeout=0.02)
 
     @asynccontextmanager
     async def member(address, **settings):
-        async with api.open_node(address, **settings) as node:
+        async with api.open_node(None, **settings) as node:
             await serve(run, node)
+            if not has_own_connection:
+                onward = await node.connect(seed.address, wait=LONG_SECONDS)
+                node.handle("relay", relay_to(run, node, onward))
+            await node.listen(address)
             async with join(node, seeds=[seed.address]):
                 yield node
 
@@ -531,15 +543,25 @@ async def membership(run):
         async for _ in cluster.events():
             pass
 
-    run.ledger.may_lose = True  # Gossip sends one-way messages of its own, also to leaving members.
+    # What is sent to a connection for gossip is lost, and only TCP lists one.
+    run.ledger.may_lose = has_own_connection and transport == "tcp"
     seed = await run.node("seed", serve)
+    if is_late := has_own_connection and transport == "udp":
+        other = await run.drainable("member", member)
+        await run.until(lambda: seed.node.statistics().accepted, "a hello never tries TCP")
     block = await run.hold("cluster", lambda _: join(seed.node))
     cluster = block.value
-    await run.service("member", member)
+    if not is_late:
+        other = await run.drainable("member", member)
     await run.until(lambda: len(cluster.members) == 2, "a member never joins")
-    group = await api.open_group(seed.node, cluster)
+    peer = await (await client(run)).connect(other.address)
     block.watch(events=follow, converged=cluster.converged)
-    # A group has nobody to call once its cluster has closed.
-    await run.race(
-        several("request", 2, partial(request, run, group, timeout=0.05)), excuses=REFUSALS
-    )
+    racing = {
+        "request": partial(request, run, peer, TASK if has_own_connection else "relay"),
+        "listed": partial(calls.call_each_peer, run, seed.node),
+    }
+    if not has_own_connection:  # The group's connection would be listed instead.
+        group = await api.open_group(seed.node, cluster)
+        # A group has nobody to call once its cluster has closed.
+        racing["group"] = partial(request, run, group, timeout=0.05)
+    await run.race(racing)
