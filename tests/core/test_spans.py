@@ -80,6 +80,9 @@ class Cell:
 
     async def handle_async(self, call):
         self.handle(call)
+        if self.hangs and self.kind == "group request_all":  # Its requests outlive the call.
+            await self.until(self.is_over.is_set)
+            raise zt.Rejected(1, "given up")
         if self.hangs:
             await anyio.sleep_forever()
 
@@ -147,13 +150,12 @@ class Cell:
         await self.until(lambda: self.of_kind(SpanKind.CLIENT, SpanKind.PRODUCER))
         await self.until(lambda: not has_handler or self.of_kind(SpanKind.SERVER))
         calls = self.of_kind(SpanKind.CLIENT, SpanKind.PRODUCER)
-        handlers = self.of_kind(SpanKind.SERVER) if has_handler else []
+        handlers = self.of_kind(SpanKind.SERVER)
         has_failed = self.end not in SUCCESSES
         is_sent = self.kind in SENDS and self.end == "error"
         parent = self.root.get_span_context()
-        for spans, is_error in [(calls, has_failed and not is_sent), (handlers, has_failed)][
-            : 1 + has_handler
-        ]:
+        wanted = [(calls, has_failed and not is_sent), (handlers, has_failed)]
+        for spans, is_error in wanted if has_handler else wanted[:1]:
             if len(spans) != 1:
                 return f"{len(spans)} spans"
             (span,) = spans
