@@ -14,7 +14,8 @@ MESSAGE_BYTES_CEILING: Final = 1 << 30
 
 _FIELD_NAMES: Final = re.compile(r":[^:]*:")
 
-_CONTAINERS: Final = frozenset({list, tuple, deque, set, frozenset, type({}.values())})
+CONTAINERS: Final = frozenset({list, tuple, deque, set, frozenset, type({}.values())})
+"""The types whose items need no copy. Hot paths test for them inline, and skip `listed`."""
 
 
 def checked_view(buffer: Any, what: str = "messages must be") -> memoryview:
@@ -73,7 +74,7 @@ def snapshot(payload: Any) -> bytes:
 
 def holds_its_items(payloads: object) -> bool:
     """Whether all items exist at once. Any other iterable may refill one buffer for each item."""
-    return type(payloads) in _CONTAINERS or is_buffer(payloads)
+    return type(payloads) in CONTAINERS or is_buffer(payloads)
 
 
 def listed(payloads: Iterable[Any]) -> list[Any]:
@@ -82,7 +83,7 @@ def listed(payloads: Iterable[Any]) -> list[Any]:
     Reading lazily would run a generator across waits. It may hold a lock, raise halfway, or iterate
     over a dict that another task changes.
     """
-    if type(payloads) is list or holds_its_items(payloads):
+    if holds_its_items(payloads):
         return list(payloads)
     return [each if type(each) is bytes else _copied(each) for each in payloads]
 

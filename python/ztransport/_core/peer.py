@@ -11,7 +11,7 @@ from typing import Any, Self
 
 from ztransport import security
 from ztransport._backends import base as _loop
-from ztransport._buffers import listed
+from ztransport._buffers import CONTAINERS, listed
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
@@ -247,7 +247,8 @@ class Peer(PeerHandle):
 
             await peer.send_many("temperature", [b"20", b"21", b"23"])
         """
-        items, sent = listed(payloads), 0
+        items = list(payloads) if type(payloads) in CONTAINERS else listed(payloads)
+        sent = 0
         while (sent := self._send_many(subject, items, sent, metadata)) < len(items):
             attempt = partial(self._send, subject, items[sent], metadata)
             await wait_in_queue(self._ticket(subject), attempt)

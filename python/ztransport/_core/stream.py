@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from ztransport._backends import base as _loop
-from ztransport._buffers import listed
+from ztransport._buffers import CONTAINERS, listed
 from ztransport._core import parts as _parts
 from ztransport._core.block_errors import reply_for
 from ztransport._core.sending import pause_if_due, wait_in_queue
@@ -281,7 +281,8 @@ class Stream(StreamCore):
         Raises:
             Error: As for `send`.
         """
-        items, sent = listed(payloads), 0
+        items = list(payloads) if type(payloads) in CONTAINERS else listed(payloads)
+        sent = 0
         while (sent := self._send_many(items, sent)) < len(items):
             await wait_in_queue(self._ticket(), functools.partial(self._send, items[sent]))
             sent += 1
