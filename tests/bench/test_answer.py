@@ -3,12 +3,12 @@
 import csv
 import itertools
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window
+from tests.support.commands import EXECUTABLE, ztransport
 from ztransport_bench import BenchError, advice, load, results
 from ztransport_bench.analysis import metrics, statistics
 from ztransport_bench.analysis.intervals import Estimate
@@ -37,11 +37,6 @@ def of_windows(windows, **facts):
         manifest(names, WORKLOADS[:1], blocks=windows[-1]["block"] + 1) | {"complete": True} | facts
     )
     return answer.of(statistics.summarise(Run(Path("made"), made, windows)))
-
-
-def bench(*arguments, **options):
-    command = [Path(sys.executable).with_name("ztransport"), "bench", *arguments]
-    return subprocess.run(command, capture_output=True, check=False, **options)
 
 
 def rows_of(grid):
@@ -294,7 +289,9 @@ def test_the_summary_has_every_row_and_note_within_80_columns():
 
 
 def test_a_report_prints_on_an_ascii_only_terminal(record):
-    done = bench("report", record, env={"PYTHONIOENCODING": "ascii", "HOME": str(record)})
+    variables = {"PYTHONIOENCODING": "ascii", "HOME": str(record)}
+    command = [EXECUTABLE, "bench", "report", record]
+    done = subprocess.run(command, capture_output=True, env=variables)
     assert (done.returncode, b"TLS at nginx" in done.stdout) == (0, True)
 
 
@@ -403,7 +400,7 @@ def test_a_window_that_sent_nothing_has_failed_only_if_its_closed_loop_ended_ear
 
 def test_report_p99_applies_a_latency_budget_to_a_stored_run(record):
     assert "within 90 µs" in " ".join(
-        bench("report", record, "--p99", "90us", text=True).stdout.split()
+        ztransport("bench", "report", record, "--p99", "90us").stdout.split()
     )
 
 

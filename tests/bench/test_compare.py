@@ -1,14 +1,13 @@
 """`bench compare` fails for regressions and broken variants, but not for the machine's drift."""
 
 import random
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 import ztransport
+from tests.support import commands
 from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window, write_run
 from ztransport_bench import measure
 from ztransport_bench.analysis.histograms import decoded
@@ -23,9 +22,8 @@ def record(tmp_path_factory):
     return swept(tmp_path_factory.mktemp("runs") / "run")
 
 
-def bench(*words, **options):
-    command = [Path(sys.executable).with_name("ztransport"), "bench", *words]
-    return subprocess.run(command, capture_output=True, check=False, **options)
+def bench(*words):
+    return commands.ztransport("bench", *words)
 
 
 def test_compare_exits_with_1_only_for_a_slowdown_beyond_the_threshold(record, tmp_path):
@@ -42,9 +40,7 @@ def test_compare_exits_with_1_only_for_a_slowdown_beyond_the_threshold(record, t
     assert (beside.regressions, "regression" in str(beside).lower()) == ([], False)
     assert beside.tables[0][1].headers[1:] == ["A", "vs plaintext", "B", "vs plaintext"]
     assert "The machines differ" in compare.of(a, b, 10).verdict
-    done = bench(
-        "compare", record, slower, "--threshold=10", "--html", tmp_path / "both.html", text=True
-    )
+    done = bench("compare", record, slower, "--threshold=10", "--html", tmp_path / "both.html")
     assert done.returncode == 1
     for shown in (done.stdout, (tmp_path / "both.html").read_text()):
         assert "Arm Neoverse V1 (aarch64)" in shown
@@ -224,7 +220,7 @@ def test_compare_fails_if_the_new_run_has_no_windows(record):
 
 
 def test_compare_exits_with_3_if_a_variant_is_missing(record, tmp_path):
-    done = bench("compare", record, swept(tmp_path / "run", {"plain": 4.0}), text=True)
+    done = bench("compare", record, swept(tmp_path / "run", {"plain": 4.0}))
     assert (done.returncode, "B fails" in done.stdout) == (3, True)
 
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from tests.support.bench_runs import COSTS, WORKLOADS, disturbed, manifest, window, write_run
+from tests.support.commands import ztransport
 from ztransport_bench import BenchError, load, report
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import WINDOWS, Run, RunDirectory, open_run
@@ -20,8 +18,6 @@ from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.comparisons.membership import __main__ as membership
 from ztransport_bench.comparisons.sim import __main__ as sim
 from ztransport_bench.report import answer, page, verdict
-
-COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 
 
 @pytest.fixture(scope="module")
@@ -154,22 +150,14 @@ def test_an_empty_run_loads_with_no_rows_and_a_missing_one_raises(tmp_path: Path
         load(tmp_path / "nowhere")
 
 
-def ztransport(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
-    """Run the command as a user would, in a process of its own."""
-    return subprocess.run(
-        [*COMMAND, "bench", "report", *map(str, arguments)],
-        capture_output=True,
-        text=True,
-        check=False,
-        env={**os.environ, "COLUMNS": "200"},
-        timeout=120,
-    )
+def bench_report(*arguments):
+    return ztransport("bench", "report", *arguments)
 
 
 @pytest.mark.slow
 def test_the_command_rebuilds_the_page_and_prints_the_tables(tmp_path: Path) -> None:
     path = write_run(tmp_path / "run", blocks=6, workloads=WORKLOADS[:1])
-    done = ztransport(path)
+    done = bench_report(path)
     assert (done.returncode, done.stderr) == (0, "")
     assert ADVICE in done.stdout
     assert done.stdout.endswith(f"Page: {path / 'page.html'}\n")
@@ -181,7 +169,7 @@ def test_report_json_prints_a_truncated_record_and_exits_with_3(tmp_path: Path) 
     path = write_run(tmp_path / "run", blocks=6, workloads=WORKLOADS[:1])
     whole = (path / WINDOWS).read_bytes()
     (path / WINDOWS).write_bytes(whole[:-40])
-    done = ztransport(path, "--json")
+    done = bench_report(path, "--json")
     found = json.loads(done.stdout)
     assert (found["windows"], done.returncode) == (6 * 9 * 2 - 1, 3)
     assert len(done.stderr.splitlines()) == 1
@@ -193,7 +181,7 @@ def test_report_json_prints_a_truncated_record_and_exits_with_3(tmp_path: Path) 
 def test_the_summary_is_printed_even_if_the_page_cannot_be_written(tmp_path: Path) -> None:
     path = write_run(tmp_path / "run", blocks=6, workloads=WORKLOADS[:1])
     (path / "page.html").mkdir()
-    done = ztransport(path)
+    done = bench_report(path)
     assert (done.returncode, len(done.stderr.splitlines())) == (2, 1)
     assert "page.html: Is a directory; the record is whole" in done.stderr
     assert ADVICE in done.stdout
@@ -206,7 +194,7 @@ def test_report_exits_with_3_if_a_variant_has_too_few_valid_measurements(tmp_pat
         run.append(window("plain", block, reasons=["errors: 3"] if block < 4 else ()))
     run.finish()
     for more in ([], ["--json"]):
-        done = ztransport(run.path, *more)
+        done = bench_report(run.path, *more)
         assert (done.returncode, len(done.stderr.splitlines())) == (3, 1)
         assert "plain, request-128-x1, open loop: only 2 of 6 blocks count" in done.stderr
         assert done.stdout
@@ -215,7 +203,7 @@ def test_report_exits_with_3_if_a_variant_has_too_few_valid_measurements(tmp_pat
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["missing", "pyproject.toml"])
 def test_report_on_a_path_without_a_record_gives_a_one_line_error(name: str) -> None:
-    done = ztransport(name)
+    done = bench_report(name)
     assert (done.returncode, len(done.stderr.splitlines())) == (2, 1)
     assert name in done.stderr
 
@@ -225,7 +213,7 @@ def test_a_run_measured_entirely_on_a_busy_machine_gives_a_rough_result_in_every
     tmp_path: Path,
 ) -> None:
     path = disturbed(tmp_path / "run")
-    assert ztransport(path).returncode == 0
+    assert bench_report(path).returncode == 0
     runs = load(path)
     summary = runs.summary()
     sentence = verdict.sentence(summary)

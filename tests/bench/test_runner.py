@@ -13,8 +13,6 @@ import json
 import os
 import resource
 import socket
-import subprocess
-import sys
 import types
 from collections import Counter
 from collections.abc import Iterable
@@ -24,6 +22,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from tests.support.bench_runs import manifest
+from tests.support.commands import ztransport
 from ztransport_bench.analysis import record, validity
 from ztransport_bench.analysis.record import Record, RunDirectory
 from ztransport_bench.host import processes, tls_settings
@@ -36,7 +35,6 @@ from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.hosts import Hosts
 from ztransport_bench.run.schedule import Schedule
 
-COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 VARIANTS = ("plain", "tls", "proxy-tls:relay")
 TINY = Profile(
     name="tiny",
@@ -207,11 +205,6 @@ def test_progress_is_updated_in_place_on_a_terminal_and_otherwise_printed_in_lin
         assert "\r\x1b[2K".join(lines) in stream.getvalue()
     else:
         assert stream.getvalue() == "calibrating\nblock 1/2, 0:09 left\n"
-
-
-def ztransport(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run the command as a user would, in a process of its own."""
-    return subprocess.run([*COMMAND, *arguments], capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,9 @@ from typing import Literal
 
 import pytest
 import trio
-from typer.testing import CliRunner
 
 import ztransport as zt
-from ztransport import cli
+from tests.support.commands import ztransport
 from ztransport.certs import create_authority
 from ztransport.cli import members
 from ztransport.cluster._views import Member
@@ -200,7 +199,7 @@ def test_control_characters_in_certificate_names_are_not_printed(tmp_path: Path)
     names = [f"urn://{ESCAPES[:-1]}"]  # a URI is ASCII
     chain, key = create_authority(ESCAPES).issue(names).write(tmp_path, "a")
     for command in (("certs", "show", str(chain)), ("tls", "check", str(chain), str(key))):
-        shown = CliRunner().invoke(cli.app, command).stdout
+        shown = ztransport(*command).stdout
         assert "title" in shown
         assert all(line.isprintable() for line in shown.split("\n"))
 

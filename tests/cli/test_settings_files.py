@@ -7,10 +7,10 @@ from functools import partial
 import argon2
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from typer.testing import CliRunner
 
 import ztransport as zt
-from ztransport import cli, users
+from tests.support.commands import ztransport
+from ztransport import users
 from ztransport._formats import files as _files
 from ztransport._formats.yaml import read_yaml
 from ztransport.cli import members
@@ -96,7 +96,7 @@ def test_exponential_or_recursive_yaml_aliases_are_refused(link, form):
 
 def test_removing_a_user_follows_a_symlink_and_keeps_comments(link):
     link.write_text(f"#eve:{HASH}\nada:{HASH}\nbob:{HASH} # on call\nada:{HASH}\n")
-    assert CliRunner().invoke(cli.app, ["users", "remove", str(link), "ada"]).exit_code == 0
+    assert ztransport("users", "remove", str(link), "ada").returncode == 0
     assert link.with_name("file").read_text() == f"#eve:{HASH}\nbob:{HASH} # on call\n"
     assert list(users.read(link)) == ["bob"]
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import json
+import re
 import subprocess
 import sys
 from contextlib import nullcontext
@@ -17,10 +18,9 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from typer.testing import CliRunner, Result
 
 import ztransport as zt
-from tests.support.commands import problems, run
+from tests.support.commands import problems, ztransport
 from tests.support.openssl import needs_openssl, shell
 from ztransport import cli
 from ztransport.certs import Authority, create_authority, load_authority
@@ -33,8 +33,8 @@ TIMEOUT_S = 60
 def pki(tmp_path: Path) -> Path:
     """A folder with a CA and certificates for the nodes a and b."""
     folder = tmp_path / "pki"
-    result = run("certs", "init", folder, "a=127.0.0.1,localhost", "b=127.0.0.1")
-    assert result.exit_code == 0, result.output
+    result = ztransport("certs", "init", folder, "a=127.0.0.1,localhost", "b=127.0.0.1")
+    assert result.returncode == 0, result.stdout
     return folder
 
 
@@ -49,7 +49,7 @@ def config(folder: Path, node: str) -> zt.TLSConfig:
 
 
 async def test_certificates_from_certs_init_and_certs_issue_work_for_mutual_tls(pki: Path) -> None:
-    run("certs", "issue", pki, "c", "127.0.0.1", "spiffe://cluster/c")
+    ztransport("certs", "issue", pki, "c", "127.0.0.1", "spiffe://cluster/c")
     async with (
         zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=config(pki, "a")) as server,
         zt.open_node(None, cluster="c", node_id="c", tls=config(pki, "c")) as client,
@@ -63,25 +63,25 @@ def test_certs_init_writes_owner_only_keys_and_never_replaces_a_ca(pki: Path) ->
     for key in ("ca.key", "a.key.pem", "b.key.pem"):
         assert (pki / key).stat().st_mode & 0o777 == 0o600
     before = (pki / "ca.key").read_bytes()
-    result = run("certs", "init", pki)
-    assert isinstance(result.exception, zt.ConfigurationError)
+    result = ztransport("certs", "init", pki)
+    assert result.returncode == 2
     assert (pki / "ca.key").read_bytes() == before
 
 
 @pytest.mark.parametrize("node", ["../out", "", "a/b"])
 def test_certs_issue_refuses_a_node_name_that_is_empty_or_a_path(pki: Path, node: str) -> None:
-    assert isinstance(run("certs", "issue", pki, node, "x").exception, zt.ConfigurationError)
-    assert run("certs", "issue", pki / "none", "a", "x").exception is not None
+    assert ztransport("certs", "issue", pki, node, "x").returncode == 2
+    assert ztransport("certs", "issue", pki / "none", "a", "x").returncode == 2
 
 
 def test_certs_show_prints_a_certificates_names_usages_and_ca_flag(pki: Path) -> None:
-    result = run("certs", "show", pki / "a.chain.pem", "--json")
+    result = ztransport("certs", "show", pki / "a.chain.pem", "--json")
     leaf, authority = json.loads(result.stdout)
     assert leaf["names"] == "127.0.0.1, localhost"
     assert leaf["usages"] == "serverAuth, clientAuth"
     assert (leaf["authority"], authority["authority"]) == ("no", "yes")
-    assert "CN=cluster.local" in run("certs", "show", pki / "ca.pem").stdout
-    assert run("certs", "show", pki / "a.key.pem").exception is not None
+    assert "CN=cluster.local" in ztransport("certs", "show", pki / "ca.pem").stdout
+    assert ztransport("certs", "show", pki / "a.key.pem").returncode == 2
 
 
 @pytest.mark.parametrize("profile", ["standard", "strict", "zeebe"])
@@ -89,8 +89,8 @@ def test_certificates_from_certs_init_pass_tls_check_without_warnings(
     pki: Path, profile: str
 ) -> None:
     trust: list[str | Path] = ["--trust", pki / "ca.pem", "--profile", profile]
-    result = run("tls", "check", pki / "a.chain.pem", pki / "a.key.pem", *trust, "--json")
-    assert result.exit_code == 0, result.output
+    result = ztransport("tls", "check", pki / "a.chain.pem", pki / "a.key.pem", *trust, "--json")
+    assert result.returncode == 0, result.stdout
     assert set(problems(result)) == {"info"}
 
 
@@ -110,8 +110,8 @@ def test_tls_check_warns_of_a_critical_extension_that_peers_would_refuse(tmp_pat
     )
     above = Authority(builder.sign(key, hashes.SHA256()), key)
     chain, own = above.issue(["127.0.0.1"]).write(tmp_path, "node")
-    result = run("tls", "check", chain, own, "--json")
-    assert result.exit_code == 0, result.output
+    result = ztransport("tls", "check", chain, own, "--json")
+    assert result.returncode == 0, result.stdout
     assert "policyConstraints" in " ".join(problems(result)["warning"])
 
 
@@ -123,8 +123,8 @@ def test_tls_check_warns_in_the_last_month_or_the_last_third_of_a_short_life(
 ):
     end = datetime.datetime.now(datetime.UTC) + datetime.timedelta(left)
     leaf = authority.issue(["a"], not_before=end - datetime.timedelta(life), not_after=end)
-    result = run("tls", "check", *leaf.write(tmp_path, "node"), "--json")
-    assert ("expires soon" in result.output) == warns
+    result = ztransport("tls", "check", *leaf.write(tmp_path, "node"), "--json")
+    assert ("expires soon" in result.stdout) == warns
 
 
 def test_tls_check_reports_all_problems_of_its_files_in_one_run(
@@ -136,22 +136,22 @@ def test_tls_check_reports_all_problems_of_its_files_in_one_run(
     chain.write_bytes(chain.read_bytes().split(b"-----END CERTIFICATE-----\n")[0])
     chain.write_bytes(chain.read_bytes() + b"-----END CERTIFICATE-----\n")
     key.chmod(0o646)
-    result = run("tls", "check", chain, key, tmp_path / "gone.pem", "--json")
-    assert result.exit_code == 1
+    result = ztransport("tls", "check", chain, key, tmp_path / "gone.pem", "--json")
+    assert result.returncode == 1
     found = problems(result)
     errors, warnings = " ".join(found["error"]), " ".join(found["warning"])
     for words in ("has expired at", "can be changed", "No such file"):
         assert words in errors
     for words in ("cannot be used to listen", "lacks the issuer"):
         assert words in warnings
-    output = run("tls", "check", chain, key).stdout
+    output = ztransport("tls", "check", chain, key).stdout
     assert "error   " in output
     assert "chmod 600" in output
 
 
 def test_tls_check_reports_a_key_that_does_not_match_the_certificate(pki: Path) -> None:
-    result = run("tls", "check", pki / "a.chain.pem", pki / "b.key.pem", "--json")
-    assert result.exit_code == 1
+    result = ztransport("tls", "check", pki / "a.chain.pem", pki / "b.key.pem", "--json")
+    assert result.returncode == 1
     assert "is not the key of the first certificate" in " ".join(problems(result)["error"])
 
 
@@ -162,9 +162,9 @@ def test_tls_check_opens_an_encrypted_key_only_with_its_password(
     shell("openssl pkcs8 -topk8 -in a.key.pem -out sealed.pem -passout pass:secret", pki)
     monkeypatch.setenv("ZT_TEST_PASSWORD", "secret")
     files: list[str | Path] = ["tls", "check", pki / "a.chain.pem", pki / "sealed.pem"]
-    assert run(*files, "--password", "env:ZT_TEST_PASSWORD").exit_code == 0
-    assert run(*files).exit_code == 1
-    assert isinstance(run(*files, "--password", "secret").exception, zt.ConfigurationError)
+    assert ztransport(*files, "--password", "env:ZT_TEST_PASSWORD").returncode == 0
+    assert ztransport(*files).returncode == 1
+    assert ztransport(*files, "--password", "secret").returncode == 2
 
 
 @pytest.mark.slow
@@ -176,11 +176,11 @@ async def test_tls_check_reads_trust_as_a_node_does(pki: Path) -> None:
     both.write_bytes(authority.certificate_pem + authority.revoke([]))
     store = ["--trust", pki / "ca.p12", "--password", f"file:{pki / 'password'}"]
     for options in (store, ["--trust", both, "--crl", both]):
-        result = run("tls", "check", pki / "a.chain.pem", pki / "a.key.pem", *options)
-        assert result.exit_code == 0, result.output
+        result = ztransport("tls", "check", pki / "a.chain.pem", pki / "a.key.pem", *options)
+        assert result.returncode == 0, result.stdout
     tls = replace(config(pki, "a"), client_auth="none")
     async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=tls) as node:
-        assert (await checked(node.address, *store)).exit_code == 0
+        assert (await checked(node.address, *store)).returncode == 0
 
 
 @pytest.mark.slow
@@ -188,15 +188,15 @@ async def test_tls_check_reads_trust_as_a_node_does(pki: Path) -> None:
 def test_tls_check_accepts_sha_1_only_in_a_root(pki: Path) -> None:
     shell("openssl x509 -in ca.pem -signkey ca.key -sha1 -days 99 -out old.pem", pki)
     shell("openssl x509 -in a.chain.pem | cat - old.pem > chain.pem", pki)
-    assert run("tls", "check", pki / "chain.pem", "--trust", pki / "old.pem").exit_code == 0
-    assert "is signed with SHA1" in run("tls", "check", pki / "old.pem").stdout
+    assert ztransport("tls", "check", pki / "chain.pem", "--trust", pki / "old.pem").returncode == 0
+    assert "is signed with SHA1" in ztransport("tls", "check", pki / "old.pem").stdout
 
 
 @needs_openssl
 def test_tls_check_reports_an_unknown_algorithm(tmp_path: Path) -> None:
     key = "-newkey ec -pkeyopt ec_paramgen_curve:prime239v1 -nodes -keyout a.key"
     shell(f"openssl req -x509 {key} -subj /CN=a -out a.pem", tmp_path)
-    assert "of an unknown kind" in run("tls", "check", tmp_path / "a.pem").stdout
+    assert "of an unknown kind" in ztransport("tls", "check", tmp_path / "a.pem").stdout
 
 
 def leaf_with(authority, *extensions):
@@ -246,8 +246,10 @@ def test_tls_check_of_a_lone_leaf_fails_under_the_profiles_whose_nodes_refuse_it
             peer.verify_chain([leaf.read_bytes()])
 
 
-async def checked(address: str, *options: str | Path) -> Result:
-    return await trio.to_thread.run_sync(lambda: run("tls", "check", address, *options, "--json"))
+async def checked(address: str, *options: str | Path):
+    return await trio.to_thread.run_sync(
+        lambda: ztransport("tls", "check", address, *options, "--json")
+    )
 
 
 @pytest.mark.slow
@@ -260,13 +262,13 @@ async def test_tls_check_of_an_address_reports_an_untrusted_or_unreachable_serve
     async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=tls) as node:
         address = node.address
         good = await checked(address, "--trust", pki / "ca.pem")
-        assert (good.exit_code, set(problems(good))) == (0, {"info"})
+        assert (good.returncode, set(problems(good))) == (0, {"info"})
         (pki / "other.pem").write_bytes(create_authority("other").certificate_pem)
         bad = await checked(address, "--trust", pki / "other.pem")
-        assert bad.exit_code == 1
+        assert bad.returncode == 1
         assert "UntrustedIssuer" in " ".join(problems(bad)["error"])
         misnamed = await checked(address.replace("127.0.0.1", "127.0.0.2"), "--trust", "system")
-        assert misnamed.exit_code == 1
+        assert misnamed.returncode == 1
     gone = await checked(address, "--trust", pki / "ca.pem")
     assert "ConnectFailed" in " ".join(problems(gone)["error"])
 
@@ -275,14 +277,14 @@ async def test_tls_check_warns_of_a_listener_that_also_accepts_plaintext(pki: Pa
     settings = {"cluster": "c", "node_id": "a", "accept": "permissive"}
     async with zt.open_node("127.0.0.1:0", tls=config(pki, "a"), **settings) as node:  # type: ignore[arg-type]
         result = await checked(node.address, "--trust", pki / "ca.pem")
-    assert result.exit_code == 0
+    assert result.returncode == 0
     assert "accepts plaintext as well as TLS" in problems(result)["warning"]
 
 
 async def test_tls_check_only_warns_if_a_listener_requires_a_client_certificate(pki: Path) -> None:
     async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=config(pki, "a")) as node:
         result = await checked(node.address, "--trust", pki / "ca.pem")
-    assert result.exit_code == 0
+    assert result.returncode == 0
     assert "a certificate is required" in " ".join(problems(result)["warning"])
 
 
@@ -343,8 +345,8 @@ def test_a_missing_dependency_is_reported_with_its_pip_command(module: str) -> N
 # `ztransport certs` must keep keys private, and must not overwrite keys that are in use.
 
 
-def certs(*arguments: str | Path) -> Result:
-    return CliRunner().invoke(cli.app, ["certs", *map(str, arguments)])
+def certs(*arguments: str | Path):
+    return ztransport("certs", *arguments)
 
 
 def test_a_key_written_over_a_world_readable_file_is_readable_only_by_its_owner(
@@ -362,13 +364,14 @@ def test_a_key_written_over_a_world_readable_file_is_readable_only_by_its_owner(
 
 
 def test_certs_issue_overwrites_a_nodes_key_only_with_the_replace_option(tmp_path: Path) -> None:
-    assert certs("init", tmp_path, "a=127.0.0.1").exit_code == 0
+    assert certs("init", tmp_path, "a=127.0.0.1").returncode == 0
     key = tmp_path / "a.key.pem"
     before = key.read_bytes()
-    with pytest.raises(zt.ConfigurationError, match=r"a\.key\.pem exists already.*--replace"):
-        raise certs("issue", tmp_path, "a", "127.0.0.2").exception or AssertionError
+    assert re.search(
+        r"a\.key\.pem exists already.*--replace", certs("issue", tmp_path, "a", "127.0.0.2").stderr
+    )
     assert key.read_bytes() == before
-    assert certs("issue", tmp_path, "a", "127.0.0.2", "--replace").exit_code == 0
+    assert certs("issue", tmp_path, "a", "127.0.0.2", "--replace").returncode == 0
     assert key.read_bytes() != before
 
 
@@ -379,23 +382,23 @@ def test_certs_init_with_invalid_arguments_creates_no_files(
     nodes: list[str], tmp_path: Path
 ) -> None:
     folder = tmp_path / "pki"
-    assert isinstance(certs("init", folder, *nodes).exception, zt.ConfigurationError)
+    assert certs("init", folder, *nodes).returncode == 2
     assert not folder.exists()
-    assert certs("init", folder, "a=127.0.0.1").exit_code == 0
+    assert certs("init", folder, "a=127.0.0.1").returncode == 0
 
 
 def test_certs_init_refuses_to_overwrite_an_existing_node_key(tmp_path: Path) -> None:
     (tmp_path / "b.key.pem").write_text("in use")
-    assert isinstance(certs("init", tmp_path, "a=x", "b=x").exception, zt.ConfigurationError)
+    assert certs("init", tmp_path, "a=x", "b=x").returncode == 2
     assert [path.name for path in tmp_path.iterdir()] == ["b.key.pem"]
 
 
 @pytest.mark.parametrize(("days", "output"), [(-0.001, None), (7, "warning: the CA"), (400, "")])
 def test_certs_issue_reports_a_ca_that_ends_before_the_certificate(days, output, tmp_path):
     create_authority("own CA", days=days).write(tmp_path)
-    result = run("certs", "issue", tmp_path, "a", "127.0.0.1", "--days", "365")
+    result = ztransport("certs", "issue", tmp_path, "a", "127.0.0.1", "--days", "365")
     assert (tmp_path / "a.chain.pem").exists() == (output is not None)
     if output is None:
-        assert "the CA expired on" in str(result.exception)
+        assert "the CA expired on" in result.stderr
     else:
         assert result.stderr[:15] == output

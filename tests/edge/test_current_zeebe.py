@@ -7,7 +7,7 @@ import trio
 import ztransport as zt
 from tests.support import h2
 from tests.support.audit import folder, key, lines_of, opened
-from tests.support.commands import run
+from tests.support.commands import ztransport
 from tests.support.edges import in_thread, jobs_of
 from tests.support.upstreams import edge, upstream
 from tests.support.waiting import until
@@ -71,8 +71,8 @@ def test_access_check_command_supports_physical_tenants_and_unknown_jobs(tmp_pat
         '[[allow]]\ncallers = "a"\ncalls = "*"\ntenants = "t"\nunknown_jobs = true\nname = "jobs"'
     )
     arguments = "access", "check", rules, "a", "FailJob", "--tenant", "t"
-    assert run(*arguments).exit_code == 0
-    assert run(*arguments, "--physical-tenant", "bank").exit_code == 1
+    assert ztransport(*arguments).returncode == 0
+    assert ztransport(*arguments, "--physical-tenant", "bank").returncode == 1
 
 
 async def test_a_rule_with_unknown_jobs_set_allows_unseen_jobs_but_not_seen_jobs_of_other_types(

@@ -11,13 +11,12 @@ import trio
 from argon2 import PasswordHasher
 from argon2.exceptions import VerificationError
 from argon2.low_level import error_to_str, lib
-from typer.testing import CliRunner, Result
 
 import ztransport as zt
+from tests.support.commands import ztransport
 from tests.support.edge_identities import METHOD, basic, edge
 from tests.support.ldap import DOMAIN, Slapd
 from tests.support.ldap import slapd as slapd
-from ztransport import cli
 from ztransport.edge import passwords, watched
 from ztransport.edge.authentication import Authentication, Shown
 from ztransport.edge.directory import Directory
@@ -27,8 +26,8 @@ UNAUTHENTICATED, UNAVAILABLE = "UNAUTHENTICATED", "UNAVAILABLE"
 COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 
 
-def users(*arguments: str | Path, typed: str = "") -> Result:
-    return CliRunner().invoke(cli.app, ["users", *map(str, arguments)], input=typed)
+def users(*arguments: str | Path, typed: str = ""):
+    return ztransport("users", *arguments, stdin=typed)
 
 
 def credentials(name: str, password: str) -> Shown:
@@ -42,8 +41,8 @@ async def test_changes_to_the_users_file_apply_while_the_edge_runs(
     monkeypatch.setattr(watched, "LOOK_SECONDS", 0.0)
     monkeypatch.setattr(watched, "WRITTEN_SECONDS", 0.0)
     file = tmp_path / "users"
-    assert users("set", file, "ada", typed="first: ä\n").exit_code == 0
-    assert users("set", file, "bob", typed="other\n").exit_code == 0
+    assert users("set", file, "ada", typed="first: ä\n").returncode == 0
+    assert users("set", file, "bob", typed="other\n").returncode == 0
     assert file.stat().st_mode & 0o777 == 0o600
     assert users("list", file).stdout == "ada\nbob\n"
     assert "first" not in file.read_text()
@@ -61,10 +60,10 @@ async def test_changes_to_the_users_file_apply_while_the_edge_runs(
         assert len(texts) == 1, "the error reveals which names exist"
         for header in ("Basic !", "Basic YQ==", "Basic /w=="):
             assert "send base64" in (await client.refusal(header))[1]
-        assert users("set", file, "ada", typed="second\n").exit_code == 0
+        assert users("set", file, "ada", typed="second\n").returncode == 0
         assert (await client.refusal(first))[0] == UNAUTHENTICATED
         assert await client.caller(second) == "ada user password"
-        assert users("remove", file, "ada").exit_code == 0
+        assert users("remove", file, "ada").returncode == 0
         assert (await client.refusal(second))[0] == UNAUTHENTICATED
         assert await client.caller(basic("bob", "other")) == "bob user password"
 
@@ -77,7 +76,7 @@ async def test_a_check_that_lacks_memory_or_threads_does_not_make_a_password_wro
     def fail(*_: object) -> bool:
         raise VerificationError(error_to_str(code))
 
-    assert users("set", tmp_path / "users", "ada", typed="right\n").exit_code == 0
+    assert users("set", tmp_path / "users", "ada", typed="right\n").returncode == 0
     authenticator = Passwords(tmp_path / "users")
     with monkeypatch.context() as patch:
         patch.setattr(PasswordHasher, "verify", fail)
@@ -190,10 +189,8 @@ async def test_password_guessing_on_one_connection_does_not_block_other_users() 
             future.cancel()
 
 
-@pytest.mark.slow
 def test_users_command_errors_are_one_line_with_exit_code_2(tmp_path: Path) -> None:
     file = tmp_path / "users"
-    command = [*COMMAND, "users"]
     for arguments, typed, expected in (
         (["set", file, "a:b"], "pw\n", "is no name"),
         (["set", file, "ada"], "", "has no password"),
@@ -201,9 +198,7 @@ def test_users_command_errors_are_one_line_with_exit_code_2(tmp_path: Path) -> N
         (["list", file], "", "make it with"),
         (["remove", file, "ada"], "", "has no 'ada'"),
     ):
-        done = subprocess.run(
-            [*command, *map(str, arguments)], input=typed, capture_output=True, text=True
-        )
+        done = users(*arguments, typed=typed)
         assert (done.returncode, done.stdout) == (2, "")
         assert done.stderr.startswith("ztransport: ")
         assert expected in done.stderr

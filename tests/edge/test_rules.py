@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 import ztransport as zt
-from tests.support.commands import run
+from tests.support.commands import ztransport
 from tests.support.edges import cluster, in_thread
 from ztransport.edge import ANONYMOUS, Access, Caller, Rule, zeebe
 from ztransport.edge.authentication import Proxy
@@ -120,8 +120,8 @@ def test_access_check_command_names_the_matching_rule(tmp_path):
         ("ada FailJob pay", 1, "one does with --source file"),
         ("ada FailJob ship --source file", 1, "denied: no rule matches\n"),
     ):
-        done = run("access", "check", file, *words.split())
-        assert (done.exit_code, expected_text in done.stdout) == (code, True), done.stdout
+        done = ztransport("access", "check", file, *words.split())
+        assert (done.returncode, expected_text in done.stdout) == (code, True), done.stdout
 
 
 async def test_an_unauthorised_caller_cannot_tell_whether_a_job_exists():

@@ -11,15 +11,13 @@ from urllib.parse import quote_plus, urlencode
 import argon2
 import pytest
 import trio
-from typer.testing import CliRunner
 
 import ztransport as zt
 from tests.support.audit import folder, key, lines_of, opened
-from tests.support.commands import run
+from tests.support.commands import ztransport
 from tests.support.edge_identities import basic
 from tests.support.full_disk import full_disk
 from tests.support.tls import LOOPBACK, config
-from ztransport import cli
 from ztransport.edge import watched
 from ztransport.edge.attempts import Attempts
 from ztransport.edge.authentication import Authentication, Proxy, Shown
@@ -205,7 +203,7 @@ async def test_key_rotation_publishes_a_key_before_using_it_and_the_revoke_flag_
         return token, json.loads(base64.urlsafe_b64decode(token.split(".")[0] + "=="))["kid"]
 
     old, old_key = issue()
-    new_key = run("tokens", "rotate", tmp_path / "keys", "--after", "5m").stdout.strip()
+    new_key = ztransport("tokens", "rotate", tmp_path / "keys", "--after", "5m").stdout.strip()
     assert [one["kid"] for one in issuer.jwks()["keys"]] == [old_key, new_key]
     assert issue()[1] == old_key
     now[0] += 400
@@ -216,7 +214,7 @@ async def test_key_rotation_publishes_a_key_before_using_it_and_the_revoke_flag_
     assert [one["kid"] for one in issuer.jwks()["keys"]] == [new_key]
 
     assert not any(proven.is_revoked() for proven in proofs)
-    run("tokens", "rotate", tmp_path / "keys", "--revoke")
+    ztransport("tokens", "rotate", tmp_path / "keys", "--revoke")
     assert all(proven.is_revoked() for proven in proofs)
     await refusal(make_issuer(), new)
 
@@ -256,19 +254,19 @@ async def test_guesses_behind_a_proxy_keep_no_other_client_from_its_token(make_i
 async def test_a_client_secret_can_be_rotated_with_both_secrets_valid_during_the_change(tmp_path):
     def users(command, typed=""):
         arguments = ["users", command, str(tmp_path / "users"), "worker"]
-        return CliRunner().invoke(cli.app, arguments, input=typed).exit_code
+        return ztransport(*arguments, stdin=typed).returncode
 
     async def token(secret):
         return (await request(FORM | {"client_secret": secret}))[1].get("access_token")
 
-    assert (users("add-secret", "old"), users("set", "old"), users("retire-secret")) == (1, 0, 1)
+    assert (users("add-secret", "old"), users("set", "old"), users("retire-secret")) == (2, 0, 2)
     async with serving(issuer := Issuer(Passwords(tmp_path / "users"), tmp_path / "k")) as (
         _,
         request,
     ):
         before = await token("old")
         assert (users("set", "old"), users("add-secret", "new")) == (0, 0)
-        assert users("add-secret", "third") == 1
+        assert users("add-secret", "third") == 2
         old, new = await token("old"), await token("new")
         proofs = [await issuer.authenticate(bearer(one)) for one in (before, old, new)]
         assert users("retire-secret") == 0
@@ -341,7 +339,7 @@ async def test_a_token_request_through_two_proxies_that_each_add_a_header_has_th
 def test_a_group_writable_key_file_warns_and_a_world_writable_one_is_rejected(
     make_issuer, tmp_path, caplog
 ):
-    run("tokens", "create", tmp_path / "keys")
+    ztransport("tokens", "create", tmp_path / "keys")
     (tmp_path / "keys").chmod(0o660)
     make_issuer()
     assert "can be changed by its group" in caplog.text

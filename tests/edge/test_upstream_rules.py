@@ -8,7 +8,7 @@ import trio
 
 import ztransport as zt
 from tests.support.audit import folder, key, lines_of, opened
-from tests.support.commands import run
+from tests.support.commands import ztransport
 from tests.support.edges import failing, in_thread, jobs_of
 from tests.support.full_disk import full_disk
 from tests.support.upstreams import edge, upstream
@@ -180,9 +180,9 @@ def test_access_check_command_supports_tenants_and_roles(tmp_path, caplog):
         '[[allow]]\nroles = "ops"\ncalls = ["DeployResource", "SetVariables"]\ntenants = "a"'
     )
     arguments = "access", "check", rules, "ada", "DeployResource"
-    assert run(*arguments, "--role", "ops", "--tenant", "a").exit_code == 0
-    assert run(*arguments, "--role", "ops").exit_code == 1
-    assert run(*arguments, "--tenant", "a").exit_code == 1
+    assert ztransport(*arguments, "--role", "ops", "--tenant", "a").returncode == 0
+    assert ztransport(*arguments, "--role", "ops").returncode == 1
+    assert ztransport(*arguments, "--tenant", "a").returncode == 1
     assert "SetVariables has no tenant and can never match" in caplog.text
 
 
@@ -312,7 +312,7 @@ def test_tenants_with_unknown_jobs_are_reported_at_each_load_and_by_access_check
     access = Access(rules)
     rules.write_text(rule + 'name = "changed"')
     block_until(lambda: access._current().rules[0].name)
-    assert run("access", "check", rules, "a", "CompleteJob", "--tenant", "t").exit_code == 0
+    assert ztransport("access", "check", rules, "a", "CompleteJob", "--tenant", "t").returncode == 0
     assert caplog.text.count("despite tenants: remove unknown_jobs") == 3
 
 

@@ -5,7 +5,6 @@ import contextvars
 import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 
@@ -133,8 +132,7 @@ def test_calls_that_wait_for_a_thread_at_a_stop_are_unavailable_and_never_run(
         running = unary(channel, b"first")
         assert begun.wait(TIMEOUT_S)
         waiting = [unary(channel) for _ in range(5)]
-        while open_calls(server) < 6 or len(ran) < 1 + has_interceptor:
-            time.sleep(0.01)
+        block_until(lambda: open_calls(server) >= 6 and len(ran) >= 1 + has_interceptor)
         server.stop(None)
         release.set()
         assert running.code() == Code.ABORTED

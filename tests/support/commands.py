@@ -12,7 +12,7 @@ from pathlib import Path
 from subprocess import CompletedProcess
 from unittest.mock import patch
 
-from typer.testing import CliRunner, Result
+from typer.testing import CliRunner
 
 from ztransport import cli
 
@@ -35,10 +35,6 @@ def ztransport(*arguments: object, stdin: str | bytes | None = None) -> Complete
         sys.stdout.flush()
         sys.stderr.flush()
         return CompletedProcess(words, code, *(one.getvalue().decode() for one in streams[:2]))
-
-
-def run(*arguments: str | Path) -> Result:
-    return CliRunner().invoke(cli.app, [str(argument) for argument in arguments])
 
 
 def problems(done: CompletedProcess[str]) -> dict[str, set[str]]:

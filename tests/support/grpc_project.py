@@ -2,14 +2,13 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
+from tests.support.commands import ztransport
 from tests.support.pages import BLOCK
 from tests.support.tools import ROOT
 
 METHOD = "shop.Orders/Place"
 ORDER = {"method": METHOD, "payload": "order.json", "descriptor_set": "shop.pb"}
-COMMAND = (Path(sys.executable).with_name("ztransport"), "bench", "run")
 
 
 def write(folder):
@@ -25,4 +24,4 @@ def write(folder):
 
 
 def command(*words):
-    return subprocess.run([*COMMAND, *map(str, words)], capture_output=True, text=True, check=False)
+    return ztransport("bench", "run", *words)

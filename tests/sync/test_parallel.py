@@ -2,7 +2,6 @@
 
 import gc
 import threading
-import time
 from collections import Counter
 from contextlib import suppress
 from functools import partial
@@ -13,6 +12,7 @@ import ztransport.sync as zt
 from tests.support.backends import HANG_SECONDS
 from tests.support.blocking import connected
 from tests.support.threads import in_parallel
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.slow
 
@@ -159,8 +159,7 @@ def test_a_handler_that_closes_its_node_during_another_close_still_replies():
 
     def stop(_):
         has_begun.set()
-        while not node._stack.is_closing:
-            time.sleep(0.01)
+        block_until(lambda: node._stack.is_closing)
         node.close()
         return b"stopped"
 

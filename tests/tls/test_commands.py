@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from tests.support.commands import problems, run
+from tests.support.commands import problems, ztransport
 from tests.support.openssl import needs_openssl
 from ztransport.certs import create_authority
 
@@ -24,8 +24,11 @@ def test_certs_show_and_tls_check_read_der_and_openssls_trusted_certificate_form
     body = base64.encodebytes(der + b"\x30\x00")
     trusted = b"-----BEGIN TRUSTED CERTIFICATE-----\n%s-----END TRUSTED CERTIFICATE-----\n" % body
     chain.write_bytes(chain.read_bytes().replace(authority.certificate_pem, trusted))
-    assert len(json.loads(run("certs", "show", chain, tmp_path / "ca.der", "--json").stdout)) == 3
-    assert run("tls", "check", chain, key, "--trust", tmp_path / "ca.der").exit_code == 0
+    assert (
+        len(json.loads(ztransport("certs", "show", chain, tmp_path / "ca.der", "--json").stdout))
+        == 3
+    )
+    assert ztransport("tls", "check", chain, key, "--trust", tmp_path / "ca.der").returncode == 0
 
 
 @pytest.mark.slow
@@ -34,10 +37,10 @@ def test_tls_check_command_verifies_the_certificate_chain(tmp_path):
     ca, _ = wrong.write(tmp_path)
     chain, key = right.issue("a").write(tmp_path, "a")
     for more in (("--trust", ca), (key, "--trust", ca), ("--trust", tmp_path / "none")):
-        assert problems(run("tls", "check", chain, *more, "--json"))["error"]
-    assert "profile" in str(run("tls", "check", chain, "--profile", "lax").exception)
+        assert problems(ztransport("tls", "check", chain, *more, "--json"))["error"]
+    assert "profile" in ztransport("tls", "check", chain, "--profile", "lax").stderr
     chain.write_bytes(chain.read_bytes().replace(right.certificate_pem, wrong.certificate_pem))
-    assert "refuse it" in run("tls", "check", chain, key).stdout
+    assert "refuse it" in ztransport("tls", "check", chain, key).stdout
 
 
 @pytest.mark.slow
@@ -46,9 +49,10 @@ def test_tls_check_command_applies_crls_and_allowed_identities(authority, tmp_pa
     (crl := tmp_path / "crl.pem").write_bytes(authority.revoke([revoked]))
     for option in (("--crl", crl), ("--allowed-identity", "good")):
         checks = (
-            run("tls", "check", *one.write(tmp_path, "a"), *option) for one in (good, revoked)
+            ztransport("tls", "check", *one.write(tmp_path, "a"), *option)
+            for one in (good, revoked)
         )
-        assert [done.exit_code for done in checks] == [0, 1]
+        assert [done.returncode for done in checks] == [0, 1]
 
 
 @pytest.mark.slow
@@ -58,22 +62,22 @@ def test_certs_issue_accepts_an_openssl_ca_and_rejects_an_unusable_one(tmp_path)
         make = "req -x509 -nodes -newkey rsa:2048 -keyout ca.key -out ca.pem -subj /CN=a"
         more = [word for extension in extensions for word in ("-addext", extension)]
         subprocess.run(["openssl", *make.split(), *more], cwd=tmp_path, check=True)
-        return run("certs", "issue", tmp_path, node, node)
+        return ztransport("certs", "issue", tmp_path, node, node)
 
-    assert issue("a", "subjectKeyIdentifier=none", "authorityKeyIdentifier=none").exit_code == 0
+    assert issue("a", "subjectKeyIdentifier=none", "authorityKeyIdentifier=none").returncode == 0
     chain, ca = tmp_path / "a.chain.pem", tmp_path / "ca.pem"
-    assert run("tls", "check", chain, "--trust", ca).exit_code == 0
-    assert "no CA:TRUE" in str(issue("b", "basicConstraints=CA:FALSE").exception)
+    assert ztransport("tls", "check", chain, "--trust", ca).returncode == 0
+    assert "no CA:TRUE" in issue("b", "basicConstraints=CA:FALSE").stderr
     (tmp_path / "ca.key").write_text("")
-    assert "ca.key: holds no" in str(run("certs", "issue", tmp_path, "c", "c").exception)
+    assert "ca.key: holds no" in ztransport("certs", "issue", tmp_path, "c", "c").stderr
 
 
 def test_certs_commands_neither_overwrite_a_ca_nor_use_a_mismatched_key(authority, tmp_path):
     ca, key = authority.write(tmp_path)
     key.write_bytes(authority.issue("a").key_pem)
-    assert "is not the key of" in str(run("certs", "issue", tmp_path, "a", "a").exception)
+    assert "is not the key of" in ztransport("certs", "issue", tmp_path, "a", "a").stderr
     key.unlink()
-    assert "has a CA" in str(run("certs", "init", tmp_path).exception)
+    assert "has a CA" in ztransport("certs", "init", tmp_path).stderr
     assert ca.read_bytes() == authority.certificate_pem
 
 
@@ -81,8 +85,8 @@ def test_certs_commands_neither_overwrite_a_ca_nor_use_a_mismatched_key(authorit
 def test_certs_commands_validate_names_and_validity_days(authority, tmp_path):
     authority.write(tmp_path)
     long = "pod." * 20 + "local"
-    assert run("certs", "issue", tmp_path, "a", f"{long},::1").exit_code == 0
-    assert f"{long}, ::1" in run("certs", "show", tmp_path / "a.chain.pem").stdout
-    assert "leave out ports" in str(run("certs", "issue", tmp_path, "b", "b:9000").exception)
-    assert "--name" in str(run("certs", "init", tmp_path / "new", "--name", "").exception)
-    assert run("certs", "issue", tmp_path, "b", "b", "--days", "9999999").exit_code == 2
+    assert ztransport("certs", "issue", tmp_path, "a", f"{long},::1").returncode == 0
+    assert f"{long}, ::1" in ztransport("certs", "show", tmp_path / "a.chain.pem").stdout
+    assert "leave out ports" in ztransport("certs", "issue", tmp_path, "b", "b:9000").stderr
+    assert "--name" in ztransport("certs", "init", tmp_path / "new", "--name", "").stderr
+    assert ztransport("certs", "issue", tmp_path, "b", "b", "--days", "9999999").returncode == 2
