@@ -69,7 +69,7 @@ def test_a_run_resumes_only_with_the_same_files(monkeypatch):
     assert [one["workload"] for one in runs.run.windows if one.get("unbroken")] == [
         *sent_bytes(runs)
     ]
-    assert "small.json (3 B) to large.json (15 B), " in answer(runs).title
+    assert "small.json (3 B) to large.json (15 B)" in answer(runs).title
     assert {row["payload_bytes"] for row in results(runs)} == {3, 15}
 
 
