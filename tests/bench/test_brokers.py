@@ -47,7 +47,7 @@ async def dial(node, address):
 
 async def serve(node):
     if (FAULT, NUMBER) == ("raises", 2):
-        raise OSError("no disk")
+        raise zt.NoHandler("a peer is not ready")
     node.handle("copy", copy)
     node.handle("address", lambda message: node.address.encode())
     node.handle("other", lambda message: serve.other.address.encode())
@@ -241,5 +241,11 @@ def test_brokers_that_do_not_use_the_given_nodes_get_no_figure(fault, error, ser
 
 @pytest.mark.slow
 def test_the_trial_has_all_brokers_and_names_the_one_that_fails(servicer):
-    with pytest.raises(HandlerError, match="failed: in broker 2: OSError: no disk"):
+    with pytest.raises(HandlerError, match=r"(?s)in broker 2: NoHandler.*connect with wait="):
         Hosts.local().checked(profile_of(Settings(**servicer("raises"))))
+
+
+@pytest.mark.slow
+def test_a_servicer_that_expects_its_number_is_told_to_give_brokers(servicer):
+    with pytest.raises(HandlerError, match="Give --pattern cluster and --brokers"):
+        Hosts.local().checked(profile_of(Settings(**servicer("") | {"brokers": None})))

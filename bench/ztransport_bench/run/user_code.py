@@ -48,15 +48,23 @@ def described(error: BaseException) -> str:
     shown.stack[:] = [one for one in shown.stack if not one.filename.startswith(OWN_FRAMES)]
     cause = f"{type(error).__name__}: {error}".splitlines()[0]
     trace = "".join(shown.format()) if shown.stack or isinstance(error, SyntaxError) else ""
+    if cause in ("KeyError: 'BENCH_BROKER'", "KeyError: 'BENCH_PEERS'"):
+        trace += "Give --pattern cluster and --brokers, which sets that variable."
     return f"{cause}\n{trace}"
 
 
-def of_servicer(error: BaseException) -> str:
+def of_servicer(error: BaseException, *, has_peers: bool = False) -> str:
     """Describe the error of a servicer's start-up or of its task, with the usual remedy."""
+    variables = "BENCH_VARIANT and BENCH_BROKER" if has_peers else "BENCH_VARIANT"
     remedy = (
-        "If it fails only here: each variant and block starts it again, so put BENCH_VARIANT in "
+        f"If it fails only here: each variant and block starts it again, so put {variables} in "
         "the names of its files, and expect those of an earlier start."
     )
+    if has_peers and isinstance(error, ztransport.Error):
+        remedy = (
+            "The brokers start together, in any order: connect with wait=60, and register the "
+            "handlers that peers call before the first await."
+        )
     return f"{described(error).rstrip()}\n{remedy}"
 
 
