@@ -149,6 +149,7 @@ ignore_missing_imports = True
 follow_imports = silent
 
 [mypy-guide.*]
+disallow_subclassing_any = False
 disable_error_code = no-untyped-def, no-untyped-call, untyped-decorator,
     no-any-return, var-annotated
 """
