@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from ztransport_bench.analysis import _placement
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.analysis.sweep import Sweep
+from ztransport_bench.plan.settings import _shown_size
 from ztransport_bench.plan.variants import Hop, Variant
 from ztransport_bench.report import words
 
@@ -30,7 +31,10 @@ def legend(summary: Summary, main: Sweep) -> Iterator[str]:
     costs = scene and next((one for one in scene.costs if one.followers_cpu_us), None)
     if costs and costs.server_cpu_us and costs.followers_cpu_us:
         share = words.percent(costs.followers_cpu_us / costs.server_cpu_us.median)
-        yield f"Followers use {share} of the server CPU time with {words.way(costs.variant)}."
+        size = summary.manifest["scenario"].get("sizes", {}).get(main.workload)
+        where = f" at {_shown_size(size['payload_bytes'])}" if size else ""
+        way = words.way(costs.variant)
+        yield f"Followers use {share} of the server CPU time{where} with {way}."
     if not main.is_echo:
         yield "Latency and throughput are those of the first broker's replies."
 
