@@ -8,14 +8,16 @@ async def serve(node):
     node.handle("copy", lambda message: log.append(message.payload))
     if os.environ["BENCH_BROKER"] != "0":
         return
-    peers = [await node.connect(one, wait=60) for one in os.environ["BENCH_PEERS"].split()]
+    addresses = os.environ["BENCH_PEERS"].split()
+    peers = [await node.connect(address, wait=60) for address in addresses]
     lag = asyncio.Semaphore(64)  # the messages that some follower still lacks
 
     @node.handle("produce")
     async def produce(message):
         await lag.acquire()
-        log.append(message.payload)
-        copies = [asyncio.create_task(peer.request("copy", message.payload)) for peer in peers]
+        entry = message.payload
+        log.append(entry)
+        copies = [asyncio.create_task(peer.request("copy", entry)) for peer in peers]
         asyncio.gather(*copies).add_done_callback(lambda _: lag.release())
         stored = asyncio.as_completed(copies)
         for _ in range((len(peers) + 1) // 2):  # With this broker, that is a majority.
