@@ -220,6 +220,7 @@ def test_the_default_run_measures_grpc_six_times_on_each_variant_that_supports_i
     others = {one.cell.variant for one in places if "grpc" not in one.cell.workload}
     assert others ^ {one.cell.variant for one in own} == {
         "edge",
+        "gateway-tls",
         "proxy-mtls:nginx",
         "proxy-sidecars:nginx",
     }
