@@ -31,6 +31,7 @@ CASES = {
     "size=64": [*product(["custom"], BROKER)],
     "pattern='publish'": [*product(["custom"], BROKER)],
     "pattern='cluster'": [*product(["custom"], {*BROKER, *CLUSTER})],
+    "pattern='cluster', variant='gateway-tls'": [("custom", "gateway-tls")],
     "pattern='grpc'": [*product(["custom"], (*GRPC, "proxy-tls:nginx"))],
     "profile='standard', variant='tls'": [*product((*SHARED, *STANDARD), ["tls"])],
     "profile='standard', size=64": [*product(["custom"], {*DIRECT, "plain-twin-2", *PROXIED})],
