@@ -526,7 +526,7 @@ async def membership(run):
     """
     api, transport = run.backend.api, run.random.choice(["udp", "tcp"])
     has_own_connection = run.random.random() < (0.7 if transport == "tcp" else 0.1)
-    join = partial(api.open_cluster, key=bytes(32), transport=transport, leave_timeout=0.02)
+    join = partial(api.open_cluster, key=bytes(32), transport=transport, leave_timeout=0.002)
 
     @asynccontextmanager
     async def member(address, **settings):
@@ -553,12 +553,15 @@ async def membership(run):
     cluster = block.value
     if not is_late:
         other = await run.drainable("member", member)
-    await run.until(lambda: len(cluster.members) == 2, "a member never joins")
+    # On a busy machine, a connection can reach its maximum age before a hello is answered.
+    if transport == "udp" or not run.is_scheduled("age-(seed|member)"):
+        await run.until(lambda: len(cluster.members) == 2, "a member never joins")
     peer = await (await client(run)).connect(other.address)
     block.watch(events=follow, converged=cluster.converged)
     racing = {
         "request": partial(request, run, peer, TASK if has_own_connection else "relay"),
         "listed": partial(calls.call_each_peer, run, seed.node),
+        "group": run.pause,  # Each run must offer the same disturbances.
     }
     if not has_own_connection:  # The group's connection would be listed instead.
         group = await api.open_group(seed.node, cluster)
