@@ -142,3 +142,20 @@ async def test_a_polling_subscriber_does_not_stay_with_a_frozen_gateway():
         assert (await poll(messages)).payload == b"tea"
         spare.restore()
         await until(lambda: not group.peers[spare.address]._streams_open)
+
+
+async def test_a_retried_opening_is_refused_in_an_outage_unless_its_layout_is_stale():
+    async with (
+        roles.broker() as broker,
+        linked(broker.node.address) as back,
+        roles.gateway(back.address) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        await publish(peer, "t", b"")
+        back.cut()
+        await until(lambda: gateway.brokers.peers[0].is_away)
+        for metadata in (None, {"retry": b"zt/publish/2/2/0"}):
+            assert await peer.request("zt/lane", bytes(4), metadata=metadata)
+        with pytest.raises(zt.ConnectionLost, match="unreachable") as caught:
+            await peer.request("zt/lane", bytes(4), metadata={"retry": b"zt/publish/1/1/0"})
+        assert caught.value.retry_safe
