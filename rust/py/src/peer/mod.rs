@@ -4,7 +4,6 @@ mod calls;
 pub(crate) mod departed;
 pub(crate) mod entry;
 pub(crate) mod handle;
-pub(crate) mod listing;
 mod methods;
 pub(crate) mod reply;
 pub(crate) mod ticket;

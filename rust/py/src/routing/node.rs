@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use ztransport_engine::{Engine, InboundKey, NodeKey};
 
-use crate::peer::listing::Listing;
+use crate::routing::listing::Listing;
 use crate::routing::routes::{Handler, Routes};
 use crate::statistics::Counters;
 
