@@ -17,7 +17,7 @@ NODE_ID_PREFIX = "server-"
 """The start of a follower's node id, which is readable on a plaintext hop between brokers."""
 SETTLE_S_MAX = 0.25
 """The longest wait for the followers to finish a window's work."""
-SLICE_S, IDLE_SLICES, LAG_SLICES = 0.25, 2, 4
+SLICE_S, IDLE_SLICES_MAX, LAG_SLICES = 0.25, 8, 4
 IDLE_FACTOR, WAKE_NS = 3, 50_000
 """A follower works in a slice if it uses this many times its idle CPU time, plus a wake-up."""
 OWN_NODE = (
@@ -70,9 +70,16 @@ class Replicas:
         return bool(links)
 
     def idle_ns(self) -> list[int]:
-        """Measure what each follower uses in a slice before any load, as for heartbeats."""
-        slices = [self._slice_ns() for _ in range(IDLE_SLICES)]
-        return [min(own) for own in zip(*slices, strict=True)]
+        """Measure the least that each follower uses in a slice before any load, as for heartbeats.
+
+        The first slices may hold the end of its start-up, and that would hide a lag later.
+        """
+        least = self._slice_ns()
+        for _ in range(IDLE_SLICES_MAX - 1):
+            if not any(least):
+                break
+            least = [*map(min, least, self._slice_ns())]
+        return least
 
     def still_working(self, idle_ns: Sequence[int]) -> Collection[int]:
         """Return the numbers of the followers that work in every slice after their load.
