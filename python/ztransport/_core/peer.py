@@ -223,6 +223,12 @@ class Peer(PeerHandle):
             attempt = partial(self._send, subject, payload, metadata)
             await wait_in_queue(self._ticket(subject), attempt, timeout)
 
+    def _send_in_span(
+        self, send: Callable[..., None], subject: str, payload: Payload, metadata: Metadata | None
+    ) -> None:
+        """Call ``send``, from any thread. Tracing replaces this with a version that has a span."""
+        send(subject, payload, metadata)
+
     async def send_many(
         self,
         subject: str,

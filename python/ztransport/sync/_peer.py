@@ -18,6 +18,7 @@ from ztransport._core.parts import PARTS_BYTES_MAX, Unit
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import DeadlineExceeded, Error, WouldBlock
 from ztransport._types import Metadata, Payload
+from ztransport._ztransport import PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 from ztransport.security import Identity, TLSSession
 from ztransport.statistics import PeerStatistics
@@ -883,11 +884,17 @@ class Peer(Block[awaited.Peer]):
                 print("dropped a reading")
         """
         inner = self._inner
-        if (
-            awaited.Peer.request is not _UNTRACED
-            or inner._engine.call(inner.send_nowait, subject, payload, metadata) is NotImplemented
-        ):
+        if awaited.Peer.request is not _UNTRACED:
+            # The span must end in this thread. A logging handler may be calling, and hold its lock:
+            # an exporter's warning in the loop's thread would then wait for that lock for good.
+            inner._send_in_span(self._send_untraced, subject, payload, metadata)
+        elif inner._engine.call(inner.send_nowait, subject, payload, metadata) is NotImplemented:
             self._loop.do(inner.send_nowait, subject, payload, metadata)
+
+    def _send_untraced(self, subject: str, payload: Payload, metadata: Metadata | None) -> None:
+        send = functools.partial(PeerHandle.send_nowait, self._inner, subject, payload, metadata)
+        if self._inner._engine.call(send) is NotImplemented:
+            self._loop.do(send)
 
     def send_many(
         self, subject: str, payloads: Iterable[Payload], *, metadata: Metadata | None = None
