@@ -117,21 +117,6 @@ def test_a_hop_that_is_less_secure_than_its_variant_ends_the_run(monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_cluster_runs_the_users_handler_under_trio_at_their_size_and_rate(tmp_path):
-    async def handle(message):
-        return message.payload[:8]
-
-    short = {"blocks": 1, "seconds": 0.1, "in_flight": 4, "variant": "tls", "directory": tmp_path}
-    run = measure(pattern="cluster", handler=handle, size="1KiB", rate=[200, 300], **short).run
-    custom = run.manifest["scenario"]["custom"]
-    assert (custom["payload_bytes"], custom["handler"]["loop"]) == (1024, "trio")
-    assert [one["security"] for one in run.manifest["cluster_hops"]["tls"]] == ["tls", "tls"]
-    own = statistics.measured(run)
-    assert {one["rate_asked"] for one in own} == {None, 200, 300}
-    assert all(one["cpu_us"]["gateway"] and one["cpu_us"]["broker"] for one in own)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("handler", [None, lambda _: None], ids=["broker", "handler"])
 def test_every_message_published_in_a_cluster_is_delivered_through_its_gateway(handler, tmp_path):
     names = ["tls", "proxy-sidecars:relay"]

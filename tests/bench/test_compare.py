@@ -10,6 +10,7 @@ import ztransport
 from tests.support import commands
 from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window, write_run
 from ztransport_bench import measure
+from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run, open_run
@@ -353,16 +354,27 @@ def test_an_echo_of_larger_messages_does_not_hide_their_cost():
     assert compare.of(at_a_rate(), larger, metrics=["cpu"]).regressions
 
 
+def assert_ran_in_a_cluster(run):
+    """The handler ran under Trio behind a gateway, at the user's size and rates."""
+    custom = run.manifest["scenario"]["custom"]
+    assert (custom["payload_bytes"], custom["handler"]["loop"]) == (1024, "trio")
+    assert [one["security"] for one in run.manifest["cluster_hops"]["tls"]] == ["tls", "tls"]
+    own = statistics.measured(run)
+    assert {one["rate_asked"] for one in own} == {None, 100, 200}
+    assert all(one["cpu_us"]["gateway"] and one["cpu_us"]["broker"] for one in own)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["request", "cluster", "cluster-publish"])
 def test_the_echo_at_a_rate_has_the_workloads_path_but_not_its_handler(pattern, tmp_path):
-    def reject(_):
+    async def reject(_):
         raise ztransport.Rejected(404, "no such order")
 
     short = {"blocks": 1, "seconds": 0.3, "in_flight": 2, "connections": 2, "rate": [100, 200]}
-    runs = measure(
-        pattern=pattern, handler=reject, variant="tls", rtt="4ms", directory=tmp_path, **short
-    )
+    given = {"handler": reject, "size": "1KiB", "variant": "tls", "rtt": "4ms"}
+    runs = measure(pattern=pattern, directory=tmp_path, **given, **short)
+    if pattern == "cluster":
+        assert_ran_in_a_cluster(runs.run)
     echoes = [
         one for one in runs.run.windows if one["variant"] == "reference" and one["rate_asked"]
     ]
