@@ -66,9 +66,8 @@ def test_a_run_resumes_only_with_the_same_files(monkeypatch):
     runs = measure(**given)
     assert Path("run/windows.jsonl").read_text().startswith(first)
     assert sent_bytes(runs) == {"custom-3": 4, "custom-15": 16}
-    assert [one["workload"] for one in runs.run.windows if one.get("unbroken")] == [
-        *sent_bytes(runs)
-    ]
+    sustained = [one["workload"] for one in runs.run.windows if one.get("unbroken")]
+    assert sustained == ["custom-3", "custom-15"]
     assert "small.json (3 B) to large.json (15 B)" in answer(runs).title
     assert {row["payload_bytes"] for row in results(runs)} == {3, 15}
 
