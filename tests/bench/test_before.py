@@ -163,7 +163,9 @@ def test_each_kind_of_server_runs_its_own_version(top, settings):
 
 def test_a_checkouts_environment_needs_only_ztransport_and_is_recorded(top):
     venv.create(top / "old/.venv", symlinks=True)
-    with pytest.raises(BenchError, match=r"its .venv cannot run ztransport \(.*No module.*: install"):
+    with pytest.raises(
+        BenchError, match=r"its .venv cannot run ztransport \(.*No module.*: install"
+    ):
         trial()
     packages = Path(sysconfig.get_path("purelib", vars={"base": str(top / "old/.venv")}))
     (packages / "ztransport").symlink_to(Path(ztransport.__file__).parent)
