@@ -111,7 +111,9 @@ def _modules() -> Iterator[tuple[str, tuple[str, object]]]:
         file = getattr(module, "__dict__", {}).get("__file__")
         if isinstance(file, str) and not file.startswith(OWN_FRAMES[0]):
             path = Path(file).resolve()
-            if INSTALLED & {*path.parts} or not path.is_relative_to(python):
+            # Debian's Python links `sitecustomize.py` to a file in /etc.
+            places = path, Path(file).parent.resolve()
+            if all(INSTALLED & {*one.parts} or not one.is_relative_to(python) for one in places):
                 yield name, (str(path), _content(path))
 
 
