@@ -381,7 +381,7 @@ def test_a_timeout_spares_the_measurement_but_not_the_test_after_it(limit, tmp_p
 def test_a_measurement_leaves_the_users_own_faulthandler_timer_running(tmp_path):
     (tmp_path / "test_own.py").write_text(
         "import faulthandler, time\n"
-        "from ztransport_bench._pytest_terminal import without_timeouts\n"
+        "from ztransport_bench.pytest_terminal import without_timeouts\n"
         "def test_hangs(pytestconfig):\n"
         "    faulthandler.dump_traceback_later(0.5, file=open('dump', 'w'), exit=True)\n"
         "    with without_timeouts(pytestconfig):\n"

@@ -1,0 +1,55 @@
+"""The plans among which `--duration` chooses, from the longest to the shortest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from ztransport_bench.plan import variants
+from ztransport_bench.plan.workloads import SINGLE_RATE, VERDICT_BLOCKS, Profile
+
+BLOCKS = (24, 12, VERDICT_BLOCKS)
+"""Beyond the first count, longer windows narrow an interval as much, and keep the record small."""
+ESSENTIAL = (variants.PLAIN, variants.TWINS[0], variants.TLS, f"proxy-tls:{variants.AUTO}")
+ESSENTIAL_WITH_FOLLOWERS = (*ESSENTIAL[:-1], f"proxy-{variants.SIDECARS}:{variants.AUTO}")
+"""Of the proxies, only a mesh encrypts the hop between brokers."""
+
+
+def longer(profile: Profile) -> list[Profile]:
+    """Return the plans with more blocks than this one."""
+    uncapped = profile.with_rows(blocks=None)
+    return [replace(uncapped, blocks=count) for count in BLOCKS if count > profile.blocks]
+
+
+def shorter(profile: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> list[Profile]:
+    """Return this plan and ever shorter ones. All have the rates that the user named."""
+    plans = [profile]
+    for plan in _steps(profile, keeps_variants=keeps_variants, keeps_workloads=keeps_workloads):
+        if plan != plans[-1] and (not keeps_variants or _has_all_variants(plan)):
+            plans.append(plan)
+    return plans
+
+
+def _steps(plan: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> Iterator[Profile]:
+    if plan.steps and not plan.targets:
+        rate = None if plan.rates else SINGLE_RATE
+        plan = replace(plan, sweep=plan.sweep[:1], latency_rate=rate, closed_factors=(1.0, 1.0))
+        yield plan
+    if not keeps_variants:
+        kept = ESSENTIAL_WITH_FOLLOWERS if plan.custom and plan.custom.followers else ESSENTIAL
+        plan = replace(plan, variants=kept, has_one_proxy=True)
+        yield plan
+    for count in BLOCKS:
+        plan = replace(plan, blocks=min(count, plan.blocks))
+        yield plan
+    # The workloads that the summary shows are the last to go.
+    ranked = sorted(plan.workloads, key=lambda name: plan.row(name).role is None)
+    for name in () if keeps_workloads else reversed(ranked[1:]):
+        plan = replace(plan, workloads=tuple(one for one in plan.workloads if one != name))
+        yield plan
+
+
+def _has_all_variants(plan: Profile) -> bool:
+    return bool(plan.targets) or all(
+        any(variants.carries(name, group) for group in plan.groups) for name in plan.variants
+    )
