@@ -12,16 +12,16 @@ from ztransport_bench.host.profiler import Owner
 REST = "<rest of the server>"
 
 
-def functions(rounds: Sequence[Round], *rise: float) -> list[str]:
+def grown_functions(rounds: Sequence[Round], *rise: float) -> list[str]:
     """Name the user's functions that grew, with their libraries. `rise` is as for `grown`."""
-    return profile_growth.grown(_grouped(rounds, lambda one: one.function), *rise)
+    return profile_growth.find_grown_functions(_grouped(rounds, lambda one: one.function), *rise)
 
 
-def libraries(rounds: Sequence[Round], *rise: float) -> Iterator[Owner]:
+def grown_libraries(rounds: Sequence[Round], *rise: float) -> Iterator[Owner]:
     """Yield each library that grew, with its function that grew most and that function's caller."""
     # All other time competes, so that work which has only moved into a library cancels out.
     grouped = _grouped(rounds, lambda one: one.distribution or one.function or REST)
-    for name in profile_growth.grown(grouped, *rise):
+    for name in profile_growth.find_grown_functions(grouped, *rise):
         if added_s := _added_s(rounds, name):
             # A new release may have moved a function to another module.
             added_s = _greatest(added_s, lambda one: one.inner.partition(":")[2])

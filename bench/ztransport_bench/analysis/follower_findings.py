@@ -24,7 +24,7 @@ class Findings:
     """The share of the windows that ended before the brokers' work did."""
 
 
-def of(windows: Sequence[Record]) -> Findings:
+def summarise_followers(windows: Sequence[Record]) -> Findings:
     """Summarise the windows that had followers."""
     if not (own := [window for window in windows if "followers" in window]):
         return Findings()

@@ -34,7 +34,7 @@ def _facts(environment: Record) -> Record:
     return {name: fact for name, fact in facts.items() if fact is not None}
 
 
-def generation(environment: Record) -> Iterator[str]:
+def generation_facts(environment: Record) -> Iterator[str]:
     """Yield what a label needs to tell generations of the same name apart."""
     facts = _facts(environment)
     if "model_number" in facts:

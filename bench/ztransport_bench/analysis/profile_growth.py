@@ -20,7 +20,9 @@ Round = Sequence[Mapping[str, float]]
 """The seconds of each function under the same load: in the new code, and in the earlier."""
 
 
-def grown(rounds: Sequence[Round], messages: float, before_us: float, now_us: float) -> list[str]:
+def find_grown_functions(
+    rounds: Sequence[Round], messages: float, before_us: float, now_us: float
+) -> list[str]:
     """Name the functions that grew most, given the measured CPU times for each message."""
     if len(rounds) < ROUNDS_MIN or not messages:
         return []

@@ -12,7 +12,7 @@ Core = tuple[object, object]
 HOST_ROLES = {"server_proxy": "proxy", **dict.fromkeys(FOLLOWERS, "broker")}
 
 
-def brokers(manifest: Record, workload: str) -> int:
+def broker_count(manifest: Record, workload: str) -> int:
     """Return the number of a workload's brokers."""
     count: int = scenario_of(manifest).brokers.get(workload, 1)
     return count
@@ -36,8 +36,8 @@ def has_gateway(manifest: Record, workload: str) -> bool:
     return workload in scenario.get("cluster", ()) or via.startswith("gateway")
 
 
-def of_servers(manifest: Record, workload: str) -> set[Core]:
+def server_cores(manifest: Record, workload: str) -> set[Core]:
     """Return the cores of a workload's servers, without those that only a proxy had."""
     roles = ("broker", "gateway") if has_gateway(manifest, workload) else ("broker",)
-    followers = FOLLOWERS[: brokers(manifest, workload) - 1]
+    followers = FOLLOWERS[: broker_count(manifest, workload) - 1]
     return {core_of(manifest, workload, role) for role in (*roles, *followers)}

@@ -17,7 +17,15 @@ from dataclasses import dataclass, replace
 from operator import mul
 from statistics import correlation, fmean
 
-from ztransport_bench.analysis import histograms, intervals, metrics, tails, terms, validity
+from ztransport_bench.analysis import (
+    histograms,
+    intervals,
+    metrics,
+    missed_messages,
+    tails,
+    terms,
+    validity,
+)
 from ztransport_bench.analysis.intervals import Estimate, Round
 from ztransport_bench.analysis.record import Record, Run
 from ztransport_bench.analysis.scenario import scenario_of
@@ -57,7 +65,7 @@ def budget_of(manifest: Record) -> float | None:
     return budget_s
 
 
-def step(window: Record, manifest: Record) -> Step:
+def judge_step(window: Record, manifest: Record) -> Step:
     """Judge a window."""
     place = window["workload"], window["variant"], metrics.round_of(window)
     rate, times = window["rate_asked"], histograms.decoded(window, "response")
@@ -67,7 +75,7 @@ def step(window: Record, manifest: Record) -> Step:
 
 def steps_of(run: Run) -> list[Step]:
     """Judge a run's search. A record that does not ask for the fit keeps its capacities."""
-    steps = [step(window, run.manifest) for window in run.windows if is_step(window)]
+    steps = [judge_step(window, run.manifest) for window in run.windows if is_step(window)]
     budget_s = budget_of(run.manifest)
     if not (budget_s and run.scenario.staircase_fit):
         return steps
@@ -114,10 +122,10 @@ def _excess(step: Step, budget_s: float) -> float:
 
 def _failure(window: Record, times: histograms.Histogram | None, manifest: Record) -> str | None:
     outcomes = metrics.outcomes([window])
-    spare = math.floor(tails.LATE_SHARE * outcomes["offered"]) - outcomes["failed"]
+    spare = math.floor(missed_messages.LATE_SHARE * outcomes["offered"]) - outcomes["failed"]
     if times is None or spare < 0:
         return terms.FAILED
-    if (spare := spare - tails.shed(window)) < 0:
+    if (spare := spare - missed_messages.count_shed(window)) < 0:
         return terms.SHEDS
     budget_s = budget_of(manifest) or math.inf
     is_late = times.value_at(max(0, 1 - (spare + 0.5) / times.count)) > 1e9 * budget_s
@@ -137,12 +145,12 @@ def _rates(steps: Sequence[Step]) -> dict[Round, float]:
     return {step.round: step.rate * step.correction for step in steps} if has_settled else {}
 
 
-def rate(steps: Sequence[Step]) -> Estimate | None:
+def estimate_capacity(steps: Sequence[Step]) -> Estimate | None:
     """Estimate the rate at which `PASSING` of a variant's windows pass; None if there is none."""
     return _widened(intervals.level(_rates(steps)))
 
 
-def ratio(over: Sequence[Step], base: Sequence[Step]) -> Estimate | None:
+def capacity_ratio(over: Sequence[Step], base: Sequence[Step]) -> Estimate | None:
     """Compare two variants round by round, which cancels most of the machine's drift."""
     is_fitted = any(step.correction != 1 for step in over)
     return _widened(intervals.ratio(_rates(over), _rates(base)), FIT_ERROR if is_fitted else 0)

@@ -11,7 +11,7 @@ EDITED_FACTOR = 2.0
 """If a record lacks a file's name, one whose length differs by more than this is another file."""
 
 
-def of(a: Record, b: Record) -> dict[str, str]:
+def match_workloads(a: Record, b: Record) -> dict[str, str]:
     """Map the workloads of manifest A to those of B. One that B lacks is left out.
 
     A size is named after its length, so a payload file's workload changes its name with an edit.

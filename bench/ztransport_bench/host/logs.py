@@ -30,7 +30,7 @@ def last_lines(text: str) -> list[str]:
     return [printable(_shortened(line)) for line in distinct]
 
 
-def shown(new: str, earlier: str) -> str:
+def format_logs(new: str, earlier: str) -> str:
     """Format the logs of the user's server and of its `--before`; empty if both were silent."""
     sides = {"Your server's standard error ends with:": last_lines(new)}
     if last_lines(earlier) != last_lines(new):

@@ -15,13 +15,15 @@ ESSENTIAL_WITH_FOLLOWERS = (*ESSENTIAL[:-1], f"proxy-{variants.SIDECARS}:{varian
 """Of the proxies, only a mesh encrypts the hop between brokers."""
 
 
-def longer(profile: Profile) -> list[Profile]:
+def longer_plans(profile: Profile) -> list[Profile]:
     """Return the plans with more blocks than this one."""
     uncapped = profile.with_rows(blocks=None)
     return [replace(uncapped, blocks=count) for count in BLOCKS if count > profile.blocks]
 
 
-def shorter(profile: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> list[Profile]:
+def ever_shorter_plans(
+    profile: Profile, *, keeps_variants: bool, keeps_workloads: bool
+) -> list[Profile]:
     """Return this plan and ever shorter ones. All have the rates that the user named."""
     plans = [profile]
     for plan in _steps(profile, keeps_variants=keeps_variants, keeps_workloads=keeps_workloads):

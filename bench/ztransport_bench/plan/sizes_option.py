@@ -25,7 +25,7 @@ class Item(NamedTuple):
     file: str = ""
 
 
-def parsed(given: Iterable[object], folder: Path) -> list[Item]:
+def parse_sizes(given: Iterable[object], folder: Path) -> list[Item]:
     """Read the items, with files relative to `folder`. Raises BenchError."""
     items = [_item(part, folder) for one in given for part in _split(one, folder)]
     if not 2 <= len(items) <= COUNT_MAX:
@@ -36,9 +36,9 @@ def parsed(given: Iterable[object], folder: Path) -> list[Item]:
     return items
 
 
-def anchored(given: Iterable[object], folder: Path) -> list[object]:
+def relative_to_file(given: Iterable[object], folder: Path) -> list[object]:
     """Make a TOML file's payload files relative to that file. Raises BenchError."""
-    return [value for item in parsed(given, folder) for value in item.setting.values()]
+    return [value for item in parse_sizes(given, folder) for value in item.setting.values()]
 
 
 def _split(given: object, folder: Path) -> Iterator[object]:

@@ -65,13 +65,13 @@ class Broker(NamedTuple):
         return self.sidecar or self.server
 
 
-def chained(listeners: Sequence[tuple[Role, str]]) -> list[Process]:
+def chain_processes(listeners: Sequence[tuple[Role, str]]) -> list[Process]:
     """Build a path from its listeners. The last one dials its peers as they dial it."""
     dialled = [security for _, security in (*listeners[1:], listeners[-1])]
     return [Process(*own, dials) for own, dials in zip(listeners, dialled, strict=True)]
 
 
-def brokers(path: Sequence[Process], followers: int) -> list[Broker]:
+def list_brokers(path: Sequence[Process], followers: int) -> list[Broker]:
     """List the broker at the end of a path, and then its followers, which are built like it."""
     sidecar = next((one for one in path if one.role == INBOUND_SIDECAR), None)
     found = [Broker(path[-1], sidecar)]

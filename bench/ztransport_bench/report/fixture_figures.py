@@ -38,7 +38,7 @@ def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
     return {f"{scene.load}_{name}": value for name, value in figures.items()}
 
 
-def of_capacity(decision: Decision, variant: str) -> dict[str, Any]:
+def capacity_figures(decision: Decision, variant: str) -> dict[str, Any]:
     """Flatten a variant's capacity and rate to plan with, where the run has them."""
     capacity = asdict(decision.capacity[variant]) if variant in decision.capacity else {}
     figures = {f"capacity_{name}": value for name, value in capacity.items()}

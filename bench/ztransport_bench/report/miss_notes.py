@@ -20,14 +20,16 @@ def reason(evidence: Evidence, variant: str, found: terms.Reason | None) -> str:
     loads = (one.costs for one in evidence.trials[variant].sustained if one.failure == found)
     tails = [tail for costs in loads for tail in (costs.overall, costs.unbroken) if tail]
     windows = missed_messages.Windows(window for tail in tails for window in tail._windows)
-    ways = [*_ways(missed_messages.total(windows, evidence.sweep.budget_s))]
+    ways = [*_ways(missed_messages.count_windows(windows, evidence.sweep.budget_s))]
     return f"{words.percent(*found.figures)} {words.listed(ways) or found.cause}"
 
 
 def sentences(summary: Summary, evidence: Evidence, variant: str, rate: float | None) -> list[str]:
     """Count a variant's misses at the judged rate, and in any other load that lost messages."""
     found: list[str] = []
-    for scene in sorted((*summary.scenes, *summary._checks), key=lambda one: one.rate != rate):
+    for scene in sorted(
+        (*summary.scenes, *summary._sustained_loads), key=lambda one: one.rate != rate
+    ):
         if (costs := scene.of(variant)) is None:
             continue
         is_judged = scene.rate == rate and scene.workload == evidence.sweep.workload
@@ -54,10 +56,10 @@ def _loads(
     if tail := costs.unbroken:
         yield (
             f"{tail.seconds:.3g} s of sustained load",
-            missed_messages.total(tail._windows, budget_s),
+            missed_messages.count_windows(tail._windows, budget_s),
         )
-    if costs.overall and not any(scene is own for own in summary._checks):
-        yield "the short windows", missed_messages.total(costs.overall._windows, budget_s)
+    if costs.overall and not any(scene is own for own in summary._sustained_loads):
+        yield "the short windows", missed_messages.count_windows(costs.overall._windows, budget_s)
 
 
 def _ways(count: missed_messages.Count) -> dict[str, int]:

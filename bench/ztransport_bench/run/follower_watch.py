@@ -84,7 +84,7 @@ class Followers:
         return facts
 
 
-def prolonged(result: Result, after: Spent) -> Result:
+def add_followers_time(result: Result, after: Spent) -> Result:
     """Add the followers' work after the last reply to a closed loop's time.
 
     Otherwise each window would gain the throughput of the copies that a slow follower had put off.

@@ -42,7 +42,7 @@ def blocks(profile: Profile, places: Iterable[Place]) -> list[list[Place]]:
     return [list(_ordered(own, profile.rates)) for own in generations]
 
 
-def joined(profile: Profile, first: list[Place], second: list[Place]) -> list[Place]:
+def join_groups(profile: Profile, first: list[Place], second: list[Place]) -> list[Place]:
     """Return one group in place of two, for processes that serve both."""
     return list(_ordered([*first, *second], profile.rates))
 

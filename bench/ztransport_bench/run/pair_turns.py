@@ -8,16 +8,16 @@ from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.session import Outcome, Session
 
 
-def of_side(spec: Asked, *, is_before: bool) -> Asked:
+def aim_at_side(spec: Asked, *, is_before: bool) -> Asked:
     """Aim a window at the servers of the earlier or the new code."""
     return replace(spec, variant=replace(spec.variant, is_before=is_before))
 
 
-def measured(session: Session, spec: Asked, *, earlier_first: bool = False) -> list[Outcome]:
+def measure_sides(session: Session, spec: Asked, *, earlier_first: bool = False) -> list[Outcome]:
     """Return a window's outcome, and with `--before` then that of the earlier code."""
     if not spec.work.before:
         return [session.measure(spec)]
-    first = session.measure(of_side(spec, is_before=earlier_first))
+    first = session.measure(aim_at_side(spec, is_before=earlier_first))
     again = replace(spec, repeats_bodies=True)
-    second = session.measure(of_side(again, is_before=not earlier_first))
+    second = session.measure(aim_at_side(again, is_before=not earlier_first))
     return [second, first] if earlier_first else [first, second]

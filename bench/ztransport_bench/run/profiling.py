@@ -25,7 +25,7 @@ BUSY_SHARE = 0.5
 """The profiler slows a server severalfold, so the rate is lowered to this share of its core."""
 
 
-def take(
+def profile_both_sides(
     session: Session, spec: Asked, cpu: Change, files: Sequence[Path], seconds: float = SECONDS_MAX
 ) -> Record:
     """Save the new and the earlier code's profile, and return what explains `cpu`.
@@ -35,17 +35,21 @@ def take(
     session.hosts.broker.profile_next_servers()
     session.restart(session.generation + 1)
     _warm_up(session, spec)
-    servers = [_server(session, pair_turns.of_side(spec, is_before=side)) for side in (False, True)]
+    servers = [
+        _server(session, pair_turns.aim_at_side(spec, is_before=side)) for side in (False, True)
+    ]
     edited = dict(_edited_files(spec.work))
     changed = _changed_libraries(servers, [file for file in edited if not edited[file]])
     _command(servers, ATTACH, *changed)
     rounds, count = _rounds(session, spec, servers, min(seconds, SECONDS_MAX))
     saved = [*map(_saved, servers, files)]
     places = saved[0]["places"]
-    grown = [_place(places, name) for name in cpu_causes.functions(rounds, count, cpu.a, cpu.b)]
+    grown = [
+        _place(places, name) for name in cpu_causes.grown_functions(rounds, count, cpu.a, cpu.b)
+    ]
     if code_differs := any(edited.values()):
         rounds = cpu_causes.at_equal_use(rounds, [one["entries"] for one in saved])
-    owners = cpu_causes.libraries(rounds, count, cpu.a, cpu.b)
+    owners = cpu_causes.grown_libraries(rounds, count, cpu.a, cpu.b)
     libraries = [changed[one.distribution] | _functions(places, one) for one in owners]
     return {"grown": grown, "libraries": libraries, "code_differs": code_differs}
 
@@ -106,8 +110,8 @@ def _functions(places: Record, owner: Owner) -> Record:
 
 def _warm_up(session: Session, spec: Asked) -> None:
     """Let the first messages fill caches and pools, which takes far too long under the profiler."""
-    pair_turns.measured(session, _probe(spec))  # Its replies may come too late.
-    pair_turns.measured(session, spec)
+    pair_turns.measure_sides(session, _probe(spec))  # Its replies may come too late.
+    pair_turns.measure_sides(session, spec)
 
 
 def _probe(spec: Asked) -> Asked:
@@ -125,7 +129,7 @@ def _lightened(session: Session, spec: Asked) -> Asked:
 
 
 def _loaded(session: Session, spec: Asked) -> list[Measured]:
-    outcomes = pair_turns.measured(session, spec, earlier_first=spec.round % 2 == 1)
+    outcomes = pair_turns.measure_sides(session, spec, earlier_first=spec.round % 2 == 1)
     sides = [one.measured for one in outcomes if one.measured and not one.mishaps]
     if len(sides) < 2 or any(validity.UNFINISHED & one.said["errors"].keys() for one in sides):
         raise BenchError("a server failed under the profiler")

@@ -26,7 +26,7 @@ async def follow(stream: zt.Stream) -> None:
         stream.acknowledge(stored)
 
 
-def committed(stored: Sequence[int]) -> int:
+def committed_count(stored: Sequence[int]) -> int:
     """Return how many messages may have their reply, given how many each follower has stored."""
     ranked = sorted(stored)
     # The leader has every message, so half of the followers, rounded up, complete a majority.
@@ -75,7 +75,7 @@ class Leader:
                     await stream.send_many(batch)
 
     def _reply(self) -> None:
-        count = committed([follower.stored for follower in self._followers])
+        count = committed_count([follower.stored for follower in self._followers])
         while self._replied < count:
             reply, payload = self._uncommitted.popleft()
             reply.send(payload)

@@ -42,7 +42,7 @@ def _can_create(copy: Path, checkout: Checkout) -> bool:
     return not is_blocked and copy.resolve().is_relative_to(checkout.earlier)
 
 
-def unequal(earlier: Handler, new: Handler, checkout: Checkout) -> list[str]:
+def unequal_files(earlier: Handler, new: Handler, checkout: Checkout) -> list[str]:
     """Name the untracked files that one side used, and the other lacks or has differently."""
     names = {*_unmatched(new, earlier, checkout)}
     if Path(checkout.earlier, ".git").exists():  # An unpacked revision has no such file of its own.
