@@ -15,8 +15,9 @@ from ztransport_bench.run.agent import Agent
 from ztransport_bench.run.driver import Asked, Result
 from ztransport_bench.run.replica_watch import NODE_ID_PREFIX, PEERS_VARIABLE
 
-DIAL_S_MAX, POLL_S = 10.0, 0.05
+DIAL_S_MAX = 10.0
 """How long the user's brokers may take to dial each other, as for an election."""
+POLL_S = 0.05
 NO_TRAFFIC = (
     f"no broker has dialled another after {DIAL_S_MAX:.0f} s of messages: dial the addresses in "
     f"{PEERS_VARIABLE} from the node that the servicer is given, or leave out --brokers"
@@ -36,11 +37,11 @@ class Followers:
     def captured(self, variant: Variant, marker: bytes) -> Captured:
         """List the hops between a tapped variant's brokers, with what their captures show."""
         brokers = variant.brokers("gateway")
-        return [
-            (Hop("broker", own.role.title, own.listens), seen)
-            for number, seen in self.agent.tapped_between_brokers(variant, marker).items()
-            for own in [brokers[number].entry]
-        ]
+        hops: Captured = []
+        for number, facts in self.agent.tapped_between_brokers(variant, marker).items():
+            listener = brokers[number].entry
+            hops.append((Hop("broker", listener.role.title, listener.listens), facts))
+        return hops
 
     def captured_of_user(self, variant: Variant, send: Callable[[], object]) -> Captured:
         """Like `captured`, after `send` has made the user's brokers connect.
@@ -49,13 +50,14 @@ class Followers:
         broker bypasses the mesh, and HandlerError if no variant could be measured.
         """
         self._idle_ns[variant.key] = self.agent.idle_followers_ns(variant)
-        end = time.monotonic() + DIAL_S_MAX
-        while time.monotonic() < end:
+        deadline = time.monotonic() + DIAL_S_MAX
+        while time.monotonic() < deadline:
             send()
             self.agent.raise_handler_failure()
-            has_own_links = self.agent.check_links(variant)
-            if (found := self.captured(variant, NODE_ID_PREFIX.encode())) or has_own_links:
-                return found
+            has_direct_links = self.agent.check_links(variant)
+            hops = self.captured(variant, NODE_ID_PREFIX.encode())
+            if hops or has_direct_links:
+                return hops
             time.sleep(POLL_S)
         raise HandlerError(NO_TRAFFIC)
 
@@ -71,15 +73,19 @@ class Followers:
     def described(
         self, spec: Asked, result: Result, spent: Spent, between: Spent | None, *, is_whole: bool
     ) -> dict[str, object]:
-        """Return the `followers` of a window's record. Sustained load is watched for a while."""
-        count = max(1, result["completed"])
+        """Return the `followers` of a window's record.
+
+        After a sustained load, this takes a while: it watches which followers are still working.
+        """
+        messages = max(1, result["completed"])
         facts: dict[str, object] = {
-            "cpu_us": [round(seconds * 1e6 / count, 4) for seconds in spent.followers_s],
+            "cpu_us": [round(seconds * 1e6 / messages, 4) for seconds in spent.followers_s],
             "is_whole": is_whole,
         }
         if between:
             facts["between_cpu_s"] = [round(seconds, 6) for seconds in between.followers_s]
-        if spec.is_sustained and (idle_ns := self._idle_ns.get(spec.variant.key)):
+        idle_ns = self._idle_ns.get(spec.variant.key)
+        if spec.is_sustained and idle_ns:
             facts["behind"] = sorted(self.agent.working_followers(spec.variant, idle_ns))
         return facts
 
@@ -89,7 +95,9 @@ def add_followers_time(result: Result, after: Spent) -> Result:
 
     Otherwise each window would gain the throughput of the copies that a slow follower had put off.
     """
-    by_core = defaultdict[int, float](float)
+    seconds_by_core = defaultdict[int, float](float)
     for role, seconds in zip(FOLLOWERS, after.followers_s, strict=False):
-        by_core[after.cores[role]] += seconds
-    return {**result, "seconds": result["seconds"] + max(by_core.values(), default=0.0)}
+        seconds_by_core[after.cores[role]] += seconds
+    # The cores work in parallel, so the busiest one decides when the followers have caught up.
+    catch_up_s = max(seconds_by_core.values(), default=0.0)
+    return {**result, "seconds": result["seconds"] + catch_up_s}

@@ -40,7 +40,7 @@ class _Follower:
 
 
 class Leader:
-    """Copies each message to all followers, and echoes it once it is `committed`."""
+    """Copies each message to all followers, and echoes it once a majority has stored it."""
 
     def __init__(self) -> None:
         self._followers: list[_Follower] = []
@@ -58,23 +58,25 @@ class Leader:
 
     async def feed(self, node: zt.Node, address: str, task_status: trio.TaskStatus[None]) -> None:
         """Add a follower, and send it the copies for ever. Raises zt.Error if it is lost."""
-        self._followers.append(follower := _Follower())
+        follower = _Follower()
+        self._followers.append(follower)
 
-        def note(stored: int) -> None:
+        def note_stored(stored: int) -> None:
             follower.stored = stored
-            self._reply()
+            self._reply_to_committed()
 
         peer = await node.connect(address, wait=CONNECT_S_MAX)
         async with peer.open_stream(STREAM, b"", timeout=CONNECT_S_MAX) as stream:
-            with stream.on_acknowledged(note):
+            with stream.on_acknowledged(note_stored):
                 task_status.started()
                 while True:
                     if not follower.unsent:
                         await self._idle_feeds.park()
-                    batch, follower.unsent = follower.unsent, []
+                    batch = follower.unsent
+                    follower.unsent = []
                     await stream.send_many(batch)
 
-    def _reply(self) -> None:
+    def _reply_to_committed(self) -> None:
         count = committed_count([follower.stored for follower in self._followers])
         while self._replied < count:
             reply, payload = self._uncommitted.popleft()

@@ -17,7 +17,8 @@ from ztransport_bench.run.tap import handshake
 
 __all__ = ["Tap", "tapped"]
 
-HEADER_BYTES, APPLICATION_RECORD = 5, 23
+HEADER_BYTES = 5
+APPLICATION_RECORD = 23
 SEALING_BYTES = 17
 """The overhead of an encrypted record: the AEAD tag and the inner content type."""
 HELLO_BYTES_MAX = 4_096
@@ -31,6 +32,7 @@ class Records:
     begin: bytearray = field(default_factory=bytearray)
     _header: bytearray = field(default_factory=bytearray)
     _left: int = 0
+    """The bytes of the current record's body that have yet to arrive."""
 
     def hear(self, data: bytes) -> None:
         """Consume the next bytes of the stream, which may be split anywhere."""
@@ -51,8 +53,8 @@ class Records:
     def _begin_record(self) -> None:
         self._left = int.from_bytes(self._header[3:5], "big")
         if self._header[0] == APPLICATION_RECORD:
-            own = self._left - SEALING_BYTES
-            self.plaintext_bytes_max = max(self.plaintext_bytes_max, own)
+            plaintext_bytes = self._left - SEALING_BYTES
+            self.plaintext_bytes_max = max(self.plaintext_bytes_max, plaintext_bytes)
         self._header.clear()
 
 
@@ -69,16 +71,17 @@ class Tap:
 
         Raises InvalidMeasurement if no handshake was captured, and ValueError if it was not TLS.
         """
-        hellos = [handshake.server_hello(bytes(one.begin)) for one in self.back]
-        known = [hello for hello in hellos if hello is not None]
-        if not known:
+        first_replies = [bytes(records.begin) for records in self.back]
+        hellos = [handshake.server_hello(reply) for reply in first_replies]
+        complete_hellos = [hello for hello in hellos if hello is not None]
+        if not complete_hellos:
             raise InvalidMeasurement("no handshake was captured: run again")
-        resumed = [handshake.is_resumed(bytes(one.begin)) for one in self.back]
+        resumed = [handshake.is_resumed(reply) for reply in first_replies]
         return {
-            **known[0],
+            **complete_hellos[0],
             "resumed": any(resumed),
-            "record_bytes_max_sent": max(one.plaintext_bytes_max for one in self.towards),
-            "record_bytes_max_received": max(one.plaintext_bytes_max for one in self.back),
+            "record_bytes_max_sent": max(records.plaintext_bytes_max for records in self.towards),
+            "record_bytes_max_received": max(records.plaintext_bytes_max for records in self.back),
         }
 
 
