@@ -19,7 +19,7 @@ STAIRCASE = (
     "At these rates three of four short windows pass, so some requests are late. They compare the "
     "variants and promise no p99. Rates drift with the machine more than shares do."
 )
-LADDER = "Every row is judged by short windows, which can hide a pause."
+LISTED_RATES = "Every row is judged by short windows, which can hide a pause."
 
 
 def within(sweep: Sweep) -> str:
@@ -29,13 +29,15 @@ def within(sweep: Sweep) -> str:
 
 def shares(decision: Decision) -> Iterator[str]:
     """State the recommended variant's share of capacity, and name those that show no difference."""
-    findings, baseline = decision._evidence.findings, words.way(decision._evidence.sweep.baseline)
-    for name in decision.recommended[:1]:
-        if name in findings:
-            part = share(decision.capacity[name])
-            yield f"The capacity of {words.named(name)} is {part} of {baseline}'s."
+    findings = decision._evidence.findings
+    if decision.recommended and decision.recommended[0] in findings:
+        best = decision.recommended[0]
+        best_share = share(decision.capacity[best])
+        baseline = words.way(decision._evidence.sweep.baseline)
+        yield f"The capacity of {words.named(best)} is {best_share} of {baseline}'s."
     for finding, sentence in UNCLEAR.items():
-        if names := [words.named(name) for name in findings if findings[name] == finding]:
+        names = [words.named(variant) for variant in findings if findings[variant] == finding]
+        if names:
             yield sentence.format(words.listed(names))
 
 
@@ -43,38 +45,47 @@ def share(capacity: Capacity) -> str:
     """Format a share of the baseline's capacity, with its bounds if it has both."""
     if capacity.share is None:
         return UNKNOWN
-    low, high = capacity.share_low, capacity.share_high
-    bounds = f" ({100 * low:,.0f} to {100 * high:,.0f})" if low and high and low < high else ""
-    return f"{100 * capacity.share:,.0f} %{bounds}"
+    text = f"{100 * capacity.share:,.0f} %"
+    low = capacity.share_low
+    high = capacity.share_high
+    if low and high and low < high:
+        text += f" ({100 * low:,.0f} to {100 * high:,.0f})"
+    return text
 
 
 def cells(capacity: Capacity | None) -> list[str]:
     """Format a capacity's rate and share."""
-    if capacity is None or capacity.rate is None:
-        return ["none" if capacity else UNKNOWN, UNKNOWN]
+    if capacity is None:
+        return [UNKNOWN, UNKNOWN]
+    if capacity.rate is None:
+        return ["none", UNKNOWN]
     return [words.count(capacity.rate), share(capacity)]
 
 
 def limit(decision: Decision, variant: str) -> Iterator[str]:
     """State a variant's highest listed rate, and whether noise decided it."""
-    sweep, trials = decision._evidence.sweep, decision._evidence.trials[variant]
+    sweep = decision._evidence.sweep
+    trials = decision._evidence.trials[variant]
     if sweep._steps or trials.refutation or trials.rejection or not trials.passed_rate:
         return
-    failure = "no higher one was offered"
     if trials.failed:
-        failure = f"{trials.failed.rate:,.0f}/s failed ({words.reason(trials.failed.failure)})"
+        next_rate = f"{trials.failed.rate:,.0f}/s failed ({words.reason(trials.failed.failure)})"
+    else:
+        next_rate = "no higher one was offered"
     highest = f"{trials.passed_rate:,.0f} {sweep.noun} a second"
-    yield f"Its highest rate{within(sweep)} in short windows is {highest}; {failure}."
+    yield f"Its highest rate{within(sweep)} in short windows is {highest}; {next_rate}."
     if noisy := trials.noisy:
-        cause = f"{noisy.rate:,.0f}/s is uncertain ({words.reason(noisy.doubt)})"
         if noisy.rate < trials.passed_rate:
             cause = f"the lower rate of {noisy.rate:,.0f}/s failed ({words.reason(noisy.failure)})"
+        else:
+            cause = f"{noisy.rate:,.0f}/s is uncertain ({words.reason(noisy.doubt)})"
         yield f"Noise decided that: {cause}, so another run may find a different limit."
 
 
 def planning(decision: Decision, variant: str) -> Iterator[str]:
     """State the rate to plan with, and the sustained load that it rests on."""
-    sweep, trials = decision._evidence.sweep, decision._evidence.trials[variant]
+    sweep = decision._evidence.sweep
+    trials = decision._evidence.trials[variant]
     name = words.named(variant)
     if trials.sustained_rate:
         yield f"Plan with {trials.sustained_rate:,.0f} {sweep.noun} a second for {name}."
@@ -95,43 +106,66 @@ def planning(decision: Decision, variant: str) -> Iterator[str]:
 def table(decision: Decision) -> Grid:
     """Tabulate each variant's capacity, all by the same test."""
     sweep = decision._evidence.sweep
-    headers = [f"{sweep.noun}/s in short windows", "highest passed", "next failed", "decided by"]
     if sweep.is_searched:
         headers = ["capacity in short windows", "share (95 %)", f"{sweep.noun}/s", "limited by"]
+        format_cells = _searched_cells
     elif sweep._steps:
         headers = ["capacity in short windows", f"{sweep.noun}/s, at least"]
-    names = sweep.by_choice(decision.capacity)
-    return Grid(headers, [[words.way(name), *_row(decision, name)] for name in names])
+        format_cells = _lower_bound_cells
+    else:
+        headers = [
+            f"{sweep.noun}/s in short windows",
+            "highest passed",
+            "next failed",
+            "decided by",
+        ]
+        format_cells = _listed_rate_cells
+    variants = sweep.by_choice(decision.capacity)
+    rows = [[words.way(variant), *format_cells(decision, variant)] for variant in variants]
+    return Grid(headers, rows)
 
 
-def _row(decision: Decision, variant: str) -> list[str]:
-    sweep, trials = decision._evidence.sweep, decision._evidence.trials[variant]
-    if sweep.is_searched:
-        rate = words.supported(trials.searched, 2) if trials.searched else "none"
-        cause = trials.limited_by or "nothing failed"
-        return [share(decision.capacity[variant]), rate, LIMITS.get(cause, cause)]
-    if sweep._steps:
-        return cells(decision.capacity[variant])[:1]
-    rates = trials.passed_rate, trials.failed and trials.failed.rate
-    failure = trials.failed.failure if trials.failed else None
+def _searched_cells(decision: Decision, variant: str) -> list[str]:
+    """Format the result of a capacity search: the share, the rate, and what limited it."""
+    trials = decision._evidence.trials[variant]
+    rate = words.supported(trials.searched, 2) if trials.searched else "none"
+    cause = trials.limited_by or "nothing failed"
+    return [share(decision.capacity[variant]), rate, LIMITS.get(cause, cause)]
+
+
+def _lower_bound_cells(decision: Decision, variant: str) -> list[str]:
+    """Format the rate alone, for a capacity search that used another budget than this one."""
+    rate, _ = cells(decision.capacity[variant])
+    return [rate]
+
+
+def _listed_rate_cells(decision: Decision, variant: str) -> list[str]:
+    """Format the highest listed rate that passed, the next that failed, and why it failed."""
+    trials = decision._evidence.trials[variant]
+    failed = trials.failed
+    passed_rate = f"{trials.passed_rate:,.0f}" if trials.passed_rate else "none"
+    failed_rate = f"{failed.rate:,.0f}" if failed and failed.rate else "none"
+    failure = failed.failure if failed else None
     cause = "noise" if trials.noisy else words.reason(failure)
-    return [*(f"{rate:,.0f}" if rate else "none" for rate in rates), LIMITS.get(cause, cause)]
+    return [passed_rate, failed_rate, LIMITS.get(cause, cause)]
 
 
 def remark(sweep: Sweep) -> str:
     """Say how to read the `table`."""
-    text = STAIRCASE if sweep.is_searched else LADDER
-    return (
-        f"{text} The budget was {words.duration(1e6 * sweep.budget_s)}." if sweep.budget_s else text
-    )
+    text = STAIRCASE if sweep.is_searched else LISTED_RATES
+    if sweep.budget_s:
+        text += f" The budget was {words.duration(1e6 * sweep.budget_s)}."
+    return text
 
 
 def p99_by_rate(evidence: Evidence) -> Grid:
     """Tabulate the p99 of all requests in the short windows, with a row for each offered rate."""
-    names = [name for name in evidence.sweep.shown if name in evidence.trials]
-    rows = {scene.rate: dict.fromkeys(names, UNKNOWN) for scene in evidence.sweep.rates}
-    for name in names:
-        for trial in evidence.trials[name].short:
-            rows[trial.rate][name] = words.reason(trial.fault) or words.duration(trial.tail.p99_us)
-    headers = ["p99 in short windows at", *workload_tables.headings(evidence.sweep, names)]
-    return Grid(headers, [[f"{rate:,.0f}/s", *row.values()] for rate, row in rows.items()])
+    variants = [variant for variant in evidence.sweep.shown if variant in evidence.trials]
+    cells_by_rate = {scene.rate: dict.fromkeys(variants, UNKNOWN) for scene in evidence.sweep.rates}
+    for variant in variants:
+        for trial in evidence.trials[variant].short:
+            cell = words.reason(trial.fault) or words.duration(trial.tail.p99_us)
+            cells_by_rate[trial.rate][variant] = cell
+    headers = ["p99 in short windows at", *workload_tables.headings(evidence.sweep, variants)]
+    rows = [[f"{rate:,.0f}/s", *row.values()] for rate, row in cells_by_rate.items()]
+    return Grid(headers, rows)

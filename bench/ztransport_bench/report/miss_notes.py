@@ -10,72 +10,83 @@ from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.report import words
 
 LOADS_MAX = 3
-"""A server that fails at every rate needs no list of them all."""
+"""The most loads that get a sentence. A server that fails at every rate needs no list of all."""
 
 
-def reason(evidence: Evidence, variant: str, found: terms.Reason | None) -> str:
-    """Format a reason. For messages that missed, name only the ways in which they did."""
-    if found is None or found.cause != terms.MISSED:
-        return words.reason(found)
-    loads = (one.costs for one in evidence.trials[variant].sustained if one.failure == found)
-    tails = [tail for costs in loads for tail in (costs.overall, costs.unbroken) if tail]
+def reason(evidence: Evidence, variant: str, failure: terms.Reason | None) -> str:
+    """Format a reason. For messages that missed, name only the fates that they really met."""
+    if failure is None or failure.cause != terms.MISSED:
+        return words.reason(failure)
+    tails = []
+    for load in evidence.trials[variant].sustained:
+        if load.failure == failure:
+            tails += [tail for tail in (load.costs.overall, load.costs.unbroken) if tail]
     windows = missed_messages.Windows(window for tail in tails for window in tail._windows)
-    ways = [*_ways(missed_messages.count_windows(windows, evidence.sweep.budget_s))]
-    return f"{words.percent(*found.figures)} {words.listed(ways) or found.cause}"
+    fates = _count_by_fate(missed_messages.count_windows(windows, evidence.sweep.budget_s))
+    return f"{words.percent(*failure.figures)} {words.listed(list(fates)) or failure.cause}"
 
 
 def sentences(summary: Summary, evidence: Evidence, variant: str, rate: float | None) -> list[str]:
     """Count a variant's misses at the judged rate, and in any other load that lost messages."""
-    found: list[str] = []
-    for scene in sorted(
-        (*summary.scenes, *summary._sustained_loads), key=lambda one: one.rate != rate
-    ):
-        if (costs := scene.of(variant)) is None:
+    sweep = evidence.sweep
+    scenes = [*summary.scenes, *summary._sustained_loads]
+    scenes.sort(key=lambda scene: scene.rate != rate)  # The judged rate comes first.
+    texts = []
+    for scene in scenes:
+        costs = scene.of(variant)
+        if costs is None:
             continue
-        is_judged = scene.rate == rate and scene.workload == evidence.sweep.workload
-        if is_judged or costs.failed or (costs.unfinished and not scene.rate):
-            budget_s = evidence.sweep.budget_s if is_judged else None
-            at = "" if is_judged or not scene.rate else f" at {scene.rate:,.0f}/s"
-            found += (
-                f"Of {count.offered:,.0f} {evidence.sweep.noun} in {load}{at}, {_counted(ways)}."
-                for load, count in _loads(scene, costs, budget_s, summary)
-                if (ways := _ways(count))
-            )
-    return found[:LOADS_MAX]
+        is_judged = scene.rate == rate and scene.workload == sweep.workload
+        # At an offered rate, mere overload leaves messages unfinished.
+        has_losses = costs.failed or (costs.unfinished and not scene.rate)
+        if not (is_judged or has_losses):
+            continue
+        budget_s = sweep.budget_s if is_judged else None
+        at_rate = f" at {scene.rate:,.0f}/s" if scene.rate and not is_judged else ""
+        for load, count in _count_by_load(scene, costs, budget_s, summary):
+            if fates := _count_by_fate(count):
+                messages = f"{count.offered:,.0f} {sweep.noun}"
+                texts.append(f"Of {messages} in {load}{at_rate}, {_describe_fates(fates)}.")
+    return texts[:LOADS_MAX]
 
 
-def _loads(
+def _count_by_load(
     scene: Scene, costs: Costs, budget_s: float | None, summary: Summary
 ) -> Iterator[tuple[str, missed_messages.Count]]:
+    """Yield the name of each kind of load that a variant had in a scene, and its misses."""
     if not scene.rate:
         missed = costs.failed + costs.unfinished
-        yield (
-            "the closed loop",
-            missed_messages.Count(costs.offered, missed, 0, failed=costs.failed),
-        )
+        count = missed_messages.Count(costs.offered, missed, stalled=0, failed=costs.failed)
+        yield "the closed loop", count
     if tail := costs.unbroken:
-        yield (
-            f"{tail.seconds:.3g} s of sustained load",
-            missed_messages.count_windows(tail._windows, budget_s),
-        )
-    if costs.overall and not any(scene is own for own in summary._sustained_loads):
+        count = missed_messages.count_windows(tail._windows, budget_s)
+        yield f"{tail.seconds:.3g} s of sustained load", count
+    # A sustained load at a rate of its own is a scene without short windows.
+    is_only_sustained = any(scene is sustained for sustained in summary._sustained_loads)
+    if costs.overall and not is_only_sustained:
         yield "the short windows", missed_messages.count_windows(costs.overall._windows, budget_s)
 
 
-def _ways(count: missed_messages.Count) -> dict[str, int]:
-    ways = {
+def _count_by_fate(count: missed_messages.Count) -> dict[str, int]:
+    """Split the missed messages by what became of them, without the fates that none met."""
+    fates = {
         "failed": count.failed,
         "unanswered": count.missed - count.failed - count.unsent - count.shed - count.late,
         "unsent": count.unsent,
         "shed": count.shed,
         "late": count.late,
     }
-    return {way: round(number) for way, number in ways.items() if round(number) > 0}
+    return {fate: round(number) for fate, number in fates.items() if round(number) > 0}
 
 
-def _counted(ways: Mapping[str, int]) -> str:
-    def clause(way: str, number: int) -> str:
-        verb = "" if way == "failed" else "was " if number == 1 else "were "
-        return f"{number:,} {verb}{way}"
-
-    return words.listed([clause(*one) for one in ways.items()])
+def _describe_fates(fates: Mapping[str, int]) -> str:
+    """Format the counts as a clause: "3 failed and 1 was late"."""
+    clauses = []
+    for fate, number in fates.items():
+        if fate == "failed":
+            clauses.append(f"{number:,} failed")
+        elif number == 1:
+            clauses.append(f"1 was {fate}")
+        else:
+            clauses.append(f"{number:,} were {fate}")
+    return words.listed(clauses)

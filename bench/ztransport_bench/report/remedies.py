@@ -1,8 +1,9 @@
-"""Words the remedies whose options depend on those of the run, so that each can be followed."""
+"""Words the remedies that depend on the run's options, so that none suggests a conflicting one."""
 
 from __future__ import annotations
 
 from ztransport_bench.analysis.record import Record
+from ztransport_bench.analysis.scenario import scenario_of
 from ztransport_bench.plan.settings import CUSTOM
 
 
@@ -14,15 +15,14 @@ def more_samples(manifest: Record) -> str:
 
 def in_flight(manifest: Record) -> str:
     """Name the option for a closed loop's concurrency, and the one that it must replace."""
-    scenario = manifest["scenario"]
-    work = scenario.get("custom")
-    if scenario.get("targets") and work and not work.get("window_is_fixed", True):
+    scenario = scenario_of(manifest)
+    if scenario.targets and not scenario.custom.get("window_is_fixed", True):
         return "--in-flight in place of --capacity"
-    return (
-        "--in-flight in place of any --workload"
-        if "custom" in scenario and not work
-        else "--in-flight"
-    )
+    # A run of presets stores null as "custom". A record without that key does not tell.
+    is_run_of_presets = "custom" in manifest["scenario"] and not scenario.custom
+    if is_run_of_presets:
+        return "--in-flight in place of any --workload"
+    return "--in-flight"
 
 
 def payload_function(workload: str) -> str:
@@ -33,4 +33,5 @@ def payload_function(workload: str) -> str:
 
 def rate(rate: float, *, is_ladder: bool) -> str:
     """Name the option for one rate, which `--rate auto` excludes."""
-    return f"--rate {rate:.0f}{' in place of --rate auto' if is_ladder else ''}"
+    option = f"--rate {rate:.0f}"
+    return f"{option} in place of --rate auto" if is_ladder else option

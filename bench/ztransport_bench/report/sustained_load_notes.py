@@ -12,13 +12,15 @@ from ztransport_bench.analysis.validity import SATURATED_SHARE
 from ztransport_bench.report import words
 
 CUT = "Send a folder of files, which may repeat, or lower the rate."
+"""The remedy for a sustained load that was shortened so that its messages fit in memory."""
 
 
 def observed(evidence: Evidence, variant: str) -> Iterator[str]:
     """Describe each sustained load of a variant, the one at the lowest rate in full."""
     for number, load in enumerate(evidence.trials[variant].sustained):
-        tail, outcome = load.tail, _outcome(load.tail, load.failure)
-        if number:
+        tail = load.tail
+        outcome = _describe_outcome(tail, load.failure)
+        if number > 0:
             yield f"At {load.rate:,.0f}/s it {outcome}."
             continue
         if tail.count:
@@ -34,28 +36,33 @@ def observed(evidence: Evidence, variant: str) -> Iterator[str]:
 
 
 def with_background(evidence: Evidence) -> Iterator[str]:
-    """State the CPU time that includes background work, for each variant that has one."""
-    figures = [
-        f"{words.duration(load.tail.server_cpu_us)} with {words.way(name)} at {load.rate:,.0f}/s"
-        for name, trials in evidence.trials.items()
-        for load in trials.sustained[:1]
-        if load.tail.server_cpu_us
-    ]
+    """State the CPU time that includes background work, at each variant's lowest sustained rate."""
+    loads = {
+        variant: trials.sustained[0]
+        for variant, trials in evidence.trials.items()
+        if trials.sustained
+    }
+    figures = []
+    for variant, load in loads.items():
+        if load.tail.server_cpu_us:
+            cpu_time = words.duration(load.tail.server_cpu_us)
+            figures.append(f"{cpu_time} with {words.way(variant)} at {load.rate:,.0f}/s")
     if figures:
+        singular_noun = evidence.sweep.noun[:-1]
         yield (
-            f"Under sustained load, which includes the background work, the server CPU time for a "
-            f"{evidence.sweep.noun[:-1]} was {words.listed(figures)}."
+            "Under sustained load, which includes the background work, the server CPU time for a "
+            f"{singular_noun} was {words.listed(figures)}."
         )
-    loads = (load for trials in evidence.trials.values() for load in trials.sustained[:1])
-    if any(_fills_a_core(load.tail) for load in loads):
+    if any(_fills_a_core(load.tail) for load in loads.values()):
         yield "That filled a core, so the work may be piling up: see the memory on the page."
 
 
 def _fills_a_core(tail: Tail) -> bool:
-    return (tail.server_cpu_us or 0) * tail.count / 1e6 >= SATURATED_SHARE * tail.seconds
+    cpu_s = (tail.server_cpu_us or 0) * tail.count / 1e6
+    return cpu_s >= SATURATED_SHARE * tail.seconds
 
 
-def _outcome(tail: Tail, failure: terms.Reason | None) -> str:
+def _describe_outcome(tail: Tail, failure: terms.Reason | None) -> str:
     p99 = f"a p99 of {words.duration(tail.p99_us)}"
     if not tail.count:
         return "completed nothing"
@@ -71,11 +78,12 @@ def _outcome(tail: Tail, failure: terms.Reason | None) -> str:
 
 
 def caveat(evidence: Evidence, variant: str) -> Iterator[str]:
-    """Qualify a p99 within the budget: it was not checked, or the short windows contradict it."""
-    budget_s, short = evidence.sweep.budget_s, evidence.trials[variant].short
-    if not (budget_s and short):
+    """Qualify a p99 within the budget if it had no sustained load, or short windows missed it."""
+    budget_s = evidence.sweep.budget_s
+    short_trials = evidence.trials[variant].short
+    if not (budget_s and short_trials):
         return
-    nearest = min(short, key=lambda trial: abs(trial.rate - (evidence.rate or 0)))
+    nearest = min(short_trials, key=lambda trial: abs(trial.rate - (evidence.rate or 0)))
     if not evidence.points[variant].unbroken:
         yield (
             f"The p99 of {words.way(variant)} was within {words.duration(1e6 * budget_s)} in "
@@ -87,10 +95,12 @@ def caveat(evidence: Evidence, variant: str) -> Iterator[str]:
 
 
 def legend(scene: Scene | None) -> str:
-    """Set the p99 of sustained load apart from a table's; empty if these results have none."""
+    """State the sustained p99s, for below a table of short windows; empty if there are none."""
+    if scene is None:
+        return ""
     figures = [
         f"{words.duration(costs.unbroken.p99_us)} with {words.way(costs.variant)}"
-        for costs in (scene.costs if scene else ())
+        for costs in scene.costs
         if costs.unbroken
     ]
     if not figures:
