@@ -26,23 +26,28 @@ __all__ = ["main"]
 
 def _write(function: Callable[[int], Any], request: dict[str, Any]) -> dict[str, int]:
     """Write the body for each message number, up to the load generator's memory limit."""
-    count = total = 0
-    end = time.monotonic() + request.get("seconds", math.inf)
+    count = 0
+    total_bytes = 0
+    deadline = time.monotonic() + request.get("seconds", math.inf)
     with Path(request["file"]).open("wb") as file:
         for number in range(*request["numbers"]):
-            body = _checked(function(number))
+            body = _as_body(function(number))
             file.write(payloads.packed([body]))
-            count, total = count + 1, total + len(body)
-            if total >= payloads.BYTES_MAX or time.monotonic() > end:
+            count += 1
+            total_bytes += len(body)
+            if total_bytes >= payloads.BYTES_MAX or time.monotonic() > deadline:
                 break
-    return {"count": count, "bytes": total}
+    return {"count": count, "bytes": total_bytes}
 
 
-def _checked(made: object) -> bytes:
-    if not isinstance(made, bytes | bytearray | memoryview):
-        raise TypeError(f"it must return bytes, not {type(made).__name__}")
-    if len(body := bytes(made)) > (most := payloads.SIZE_MAX - TIMESTAMP_BYTES):
-        raise ValueError(f"a body must have at most {most:,} bytes, not {len(body):,}")
+def _as_body(result: object) -> bytes:
+    """Convert what the payload function returned. Raises TypeError or ValueError if it is unfit."""
+    if not isinstance(result, bytes | bytearray | memoryview):
+        raise TypeError(f"it must return bytes, not {type(result).__name__}")
+    body = bytes(result)
+    size_max = payloads.SIZE_MAX - TIMESTAMP_BYTES
+    if len(body) > size_max:
+        raise ValueError(f"a body must have at most {size_max:,} bytes, not {len(body):,}")
     return body
 
 
@@ -54,7 +59,8 @@ def main() -> None:
         function = maker.load()
         for request in map(json.loads, sys.stdin):
             written = _write(function, request)
-            reply({**written, "code": request.get("hash") and user_code.digest()})
+            code = user_code.digest() if request.get("hash") else None
+            reply({**written, "code": code})
     except BenchError as error:
         reply({"error": str(error)})
     except (Exception, SystemExit) as error:

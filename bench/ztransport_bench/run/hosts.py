@@ -43,15 +43,21 @@ class Hosts:
 
     def roles(self, agent: Agent) -> list[str]:
         """List the roles, such as "broker", that run on this agent's host."""
-        own = ["generator"] if agent in self.generators else []
-        return own + [one for one in ("proxy", "gateway", "broker") if getattr(self, one) is agent]
+        runs_here = {
+            "generator": agent in self.generators,
+            "proxy": agent is self.proxy,
+            "gateway": agent is self.gateway,
+            "broker": agent is self.broker,
+        }
+        return [role for role, is_here in runs_here.items() if is_here]
 
     def share_machines(self) -> None:
         """Divide the cores among Dask workers that turn out to run on the same machine."""
         machines = {agent: agent.describe()["machine_id"] or agent.name for agent in self.all}
         for agent, machine in machines.items():
-            local = [one for one in self.generators if machines[one] == machine]
-            agent.share_machine(max(1, len(local)), local.index(agent) if agent in local else 0)
+            generators = [other for other in self.generators if machines[other] == machine]
+            number = generators.index(agent) if agent in generators else 0
+            agent.share_machine(max(1, len(generators)), number)
 
     def checked(self, profile: Profile) -> Profile:
         """Try the user's payload function and handler once, before anything is measured.
@@ -69,15 +75,21 @@ class Hosts:
 
     def tools(self) -> dict[str, Tool]:
         """Return the proxies that are installed on both the server's and all clients' hosts."""
-        clients = [agent.proxies()[0] for agent in self.generators]
-        found = self.proxy.proxies()[0]
-        return {name: tool for name, tool in found.items() if all(name in one for one in clients)}
+        tools, _ = self.proxy.proxies()
+        for agent in self.generators:
+            client_tools, _ = agent.proxies()
+            tools = {name: tool for name, tool in tools.items() if name in client_tools}
+        return tools
 
     def missing(self, variant: Variant) -> str | None:
         """Explain why a variant's proxy cannot run; None if it can."""
-        pair = self.generators if variant.encrypts_between_proxies else ()
-        sidecars = (self.gateway, self.broker) if variant.has_sidecars else ()
-        for agent in (self.proxy, *pair, *sidecars):
-            if reason := agent.proxies()[1].get(str(variant.proxy)):
+        agents = [self.proxy]
+        if variant.encrypts_between_proxies:
+            agents += self.generators
+        if variant.has_sidecars:
+            agents += [self.gateway, self.broker]
+        for agent in agents:
+            _, reasons = agent.proxies()
+            if reason := reasons.get(str(variant.proxy)):
                 return reason if self.is_local else f"{agent.name}: {reason}"
         return None
