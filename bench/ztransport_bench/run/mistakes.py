@@ -60,9 +60,10 @@ def with_payload(failure: str, option: str, *, is_random: bool) -> str:
         again = ", and run once for each size" if option == "--sizes" else ""
         return failure.replace(VARY, f"{VARY} Then leave out {option}{again}.")
     cause = failure.partition("\n")[0].partition(": ")[2]
-    if not (is_random and UNREADABLE.search(cause)) or VARY in failure:
+    cannot_read_random_bytes = is_random and UNREADABLE.search(cause)
+    if not cannot_read_random_bytes or VARY in failure:
         return failure
-    # The event loop is not to blame.
+    # The event loop is not to blame, so remove the clause that `with_loop` has added.
     failure = re.sub(rf"(?<={re.escape(TRACEBACK)}) under [^\n]*(?=:\n)", "", failure)
     return f"{failure}\n{RANDOM.format(REAL[option])}"
 
@@ -70,7 +71,9 @@ def with_payload(failure: str, option: str, *, is_random: bool) -> str:
 def needs_other_loop(error: BaseException, loop: str) -> bool:
     """Whether an error, or one behind it, comes from running under the wrong event loop."""
     pattern = NEEDS_OTHER_LOOP.get(loop)
-    return bool(pattern and re.search(pattern, "\n".join(_messages(error)), re.IGNORECASE))
+    if pattern is None:
+        return False
+    return re.search(pattern, "\n".join(_messages(error)), re.IGNORECASE) is not None
 
 
 def is_duplicate(error: BaseException) -> bool:
@@ -87,14 +90,14 @@ def watch_streams(node: Any) -> Callable[[str], bool]:
     """Return a test of whether a subject has been registered for streams since this call."""
     patterns = list[str]()
 
-    def watch(name: str, rest: str) -> None:
-        usual = getattr(node, name)
+    def watch(method: str, pattern_suffix: str) -> None:
+        original = getattr(node, method)
 
         def register(subject: str, handler: object) -> None:
-            usual(subject, handler)
-            patterns.append(re.escape(subject) + rest)
+            original(subject, handler)
+            patterns.append(re.escape(subject) + pattern_suffix)
 
-        setattr(node, name, register)
+        setattr(node, method, register)
 
     watch("_handle_stream", "")
     watch("_handle_stream_prefix", ".*")
@@ -110,10 +113,16 @@ def is_set_up(result: object) -> bool:
 def _messages(error: BaseException) -> Iterator[str]:
     """Yield the text of an error, of its causes, and of the members of a group."""
     errors = [error]
-    for one in errors:
-        members = one.exceptions if isinstance(one, BaseExceptionGroup) else ()
-        behind = (one.__cause__, one.__context__, *members)
+    for current in errors:  # The list grows during the loop.
+        behind = [current.__cause__, current.__context__]
+        if isinstance(current, BaseExceptionGroup):
+            behind += current.exceptions
         errors += [other for other in behind if other and other not in errors]
         # A bare `assert` has no text but its source line.
-        lines = (frame.line for frame in reversed(traceback.extract_tb(one.__traceback__)))
-        yield f"{type(one).__name__}: {str(one) or next(lines, '')}"
+        text = str(current) or _last_source_line(current)
+        yield f"{type(current).__name__}: {text}"
+
+
+def _last_source_line(error: BaseException) -> str | None:
+    frames = traceback.extract_tb(error.__traceback__)
+    return frames[-1].line if frames else ""

@@ -72,12 +72,14 @@ class Watchdog:
     """
 
     def __init__(self, seconds: float, report: Callable[[str], None]) -> None:
-        self._seconds, self._report = seconds, report
+        self._seconds = seconds
+        self._report = report
         self.awaited: object = None
         """The coroutine or generator that starts the server. While it waits, no stack has it."""
 
     def __enter__(self) -> Self:
-        self.awaited, self._thread = None, threading.get_ident()
+        self.awaited = None
+        self._thread = threading.get_ident()
         self._timer = threading.Timer(self._seconds, self._expire)
         self._timer.daemon = True
         self._timer.start()
@@ -87,24 +89,32 @@ class Watchdog:
         self._timer.cancel()
 
     def _expire(self) -> None:
-        stack = traceback.StackSummary.extract(_suspended(self.awaited))
-        frames = list(stack) or _running(self._thread)
+        stack = traceback.StackSummary.extract(_suspended_frames(self.awaited))
+        frames = list(stack) or _running_frames(self._thread)
         place = "".join(traceback.format_list(frames)).rstrip()
         cause = f"its start-up did not end within {self._seconds:.0f} s"
         self._report(f"{cause}: {REMEDY}\nIt waits here:\n{place}")
 
 
-def _suspended(awaited: object) -> Iterator[tuple[FrameType, int]]:
+def _suspended_frames(awaited: object) -> Iterator[tuple[FrameType, int]]:
     """Yield the frames of a chain of coroutines that await each other; none if it is running."""
-    while inner := getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None):
-        if frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None):
+    # A coroutine's attributes begin with "cr_", and those of an async generator with "ag_".
+    while True:
+        inner = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
+        if not inner:
+            return
+        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None)
+        if frame:
             yield frame, frame.f_lineno
         awaited = inner
 
 
-def _running(thread: int) -> list[traceback.FrameSummary]:
+def _running_frames(thread: int) -> list[traceback.FrameSummary]:
     """Return a thread's frames from the call of the user's code onwards."""
     frames = list[traceback.FrameSummary]()
     for frame in traceback.extract_stack(sys._current_frames()[thread]):
-        frames = [] if frame.filename.startswith(user_code.OWN_FRAMES) else [*frames, frame]
+        if frame.filename.startswith(user_code.OWN_FRAMES):
+            frames.clear()
+        else:
+            frames.append(frame)
     return frames
