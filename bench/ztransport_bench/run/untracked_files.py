@@ -5,7 +5,6 @@ from __future__ import annotations
 import filecmp
 import os
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 from ztransport_bench.analysis.pair_analysis import STORAGE_BYTES
@@ -24,8 +23,11 @@ def lend(new: Handler, checkout: Checkout) -> list[str]:
     An extension may hold the very change. Storage already holds the trial's messages, which the
     earlier code is about to get. So neither is lent. Raises OSError.
     """
-    used = (file for file in _used(new, checkout) if not checkout.counterpart(file).exists())
-    wanted = [file for file in used if not (is_extension(file) or _is_storage(file, new))]
+    wanted = []
+    for file in _used_files(new, checkout):
+        is_missing = not checkout.counterpart(file).exists()
+        if is_missing and not is_extension(file) and not _is_storage(file, new):
+            wanted.append(file)
     ignored = git.untracked(wanted, only_ignored=True)
     lent = [file for file in ignored if _can_create(checkout.counterpart(file), checkout)]
     for file in lent:
@@ -37,46 +39,56 @@ def lend(new: Handler, checkout: Checkout) -> list[str]:
 
 
 def _can_create(copy: Path, checkout: Checkout) -> bool:
-    """In place of a folder, the revision may have a file, or a link into the user's own files."""
+    """Whether a copy would land within the unpacked revision.
+
+    In place of a folder, the revision may have a file, or a link into the user's own files.
+    """
     is_blocked = any(folder.is_file() for folder in copy.parents)
     return not is_blocked and copy.resolve().is_relative_to(checkout.earlier)
 
 
 def unequal_files(earlier: Handler, new: Handler, checkout: Checkout) -> list[str]:
     """Name the untracked files that one side used, and the other lacks or has differently."""
-    names = {*_unmatched(new, earlier, checkout)}
+    names = set(_unmatched_files(new, earlier, checkout))
     if Path(checkout.earlier, ".git").exists():  # An unpacked revision has no such file of its own.
-        names.update(_unmatched(earlier, new, checkout.swapped()))
+        names.update(_unmatched_files(earlier, new, checkout.swapped()))
     return sorted(names)
 
 
-def _unmatched(own: Handler, other: Handler, checkout: Checkout) -> Iterator[str]:
-    used = _used(own, checkout) - {*map(Path, other.inputs)}
-    modules = _modules(own)
-    # A new module is part of the change even before `git add`, and each build has its own version.
+def _unmatched_files(side: Handler, other: Handler, checkout: Checkout) -> list[str]:
+    """Name the untracked files of the side in `checkout.current` that the other side lacks."""
+    used = _used_files(side, checkout) - {Path(file) for file in other.inputs}
+    modules = _module_files(side)
+    # A module counts only if it is missing, because each build has its own version, and only if
+    # Git ignores it, because a new module is part of the change even before `git add`.
     built = [file for file in used & modules if not _has_module(checkout.counterpart(file))]
-    data = [file for file in used - modules if _differs(file, checkout.counterpart(file), own)]
+    data = [file for file in used - modules if _differs(file, checkout.counterpart(file), side)]
     files = [*git.untracked(built, only_ignored=True), *git.untracked(data)]
     # A search for settings, as python-dotenv makes, goes on above the checkout.
-    only_own = map(Path, own.inputs.keys() - other.inputs.keys())
-    above = (file for file in only_own if file.parent in Path(checkout.current).parents)
-    files += (file for file in above if not checkout.is_earlier(file) and file.name[0] == ".")
-    return (os.path.relpath(file, checkout.current) for file in files)
+    for file in map(Path, side.inputs.keys() - other.inputs.keys()):
+        is_above = file.parent in Path(checkout.current).parents
+        if is_above and not checkout.is_earlier(file) and file.name.startswith("."):
+            files.append(file)
+    return [os.path.relpath(file, checkout.current) for file in files]
 
 
-def _used(handler: Handler, checkout: Checkout) -> set[Path]:
-    files = filter(checkout.is_current, {*map(Path, handler.inputs), *_modules(handler)})
-    return {
-        file
-        for file in files
-        if file.is_file()
-        and not any(part.endswith(BY_PRODUCTS) for part in file.relative_to(checkout.current).parts)
-    }
+def _used_files(handler: Handler, checkout: Checkout) -> set[Path]:
+    """Return the files in `checkout.current` that the code read or imported."""
+    used = set()
+    for file in {*map(Path, handler.inputs), *_module_files(handler)}:
+        if checkout.is_current(file) and file.is_file():
+            parts = file.relative_to(checkout.current).parts
+            if not any(part.endswith(BY_PRODUCTS) for part in parts):
+                used.add(file)
+    return used
 
 
-def _modules(handler: Handler) -> set[Path]:
-    modules = handler.modules.items()
-    return {Path(file) for name, (file, _) in modules if name.partition(".")[0] not in OWN_PACKAGES}
+def _module_files(handler: Handler) -> set[Path]:
+    files = set()
+    for name, (file, _) in handler.modules.items():
+        if name.partition(".")[0] not in OWN_PACKAGES:
+            files.add(Path(file))
+    return files
 
 
 def _has_module(file: Path) -> bool:
@@ -87,13 +99,21 @@ def _has_module(file: Path) -> bool:
 
 
 def _differs(file: Path, other: Path, handler: Handler) -> bool:
-    if _is_storage(file, handler):
-        return handler.inputs[str(file)][0] > STORAGE_BYTES
-    return not (other.is_file() and (is_extension(file) or filecmp.cmp(file, other, shallow=False)))
+    """Whether the other side lacks a file, or has it with other content."""
+    if _is_storage(file, handler):  # The trial changed it, so only its initial size is known.
+        initial_bytes = handler.inputs[str(file)][0]
+        return initial_bytes > STORAGE_BYTES
+    if not other.is_file():
+        return True
+    # Two builds of one extension differ even if its source does not.
+    return not is_extension(file) and not filecmp.cmp(file, other, shallow=False)
 
 
 def _is_storage(file: Path, handler: Handler) -> bool:
     """Whether the trial has changed a file, or SQLite's write-ahead log for it."""
-    first = handler.inputs.get(str(file))
-    logged_bytes, *_ = stamp(Path(f"{file}-wal")) or [0]
-    return first is not None and (first != stamp(file) or logged_bytes > 0)
+    initial_stamp = handler.inputs.get(str(file))
+    if initial_stamp is None:
+        return False
+    log_stamp = stamp(Path(f"{file}-wal"))
+    log_bytes = log_stamp[0] if log_stamp else 0
+    return initial_stamp != stamp(file) or log_bytes > 0
