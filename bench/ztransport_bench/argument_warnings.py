@@ -27,10 +27,11 @@ class Command(GroupedCommand):
         rest = super().parse_args(ctx, list(args))
         collecting = copy.copy(self)
         collecting.params = list(map(_repeatable, self.params))
-        values = collecting.make_parser(ctx).parse_args(args)[0]
+        values_by_option = collecting.make_parser(ctx).parse_args(args)[0]
         for option in self.params:
-            if option.metavar and isinstance(given := values.get(str(option.name)), list):
-                for warning in _warnings(option, given, values):
+            values = values_by_option.get(str(option.name))
+            if option.metavar and isinstance(values, list):
+                for warning in _warnings(option, values, values_by_option):
                     typer.echo(printable(f"ztransport: warning: {warning}"), err=True)
         return rest
 
@@ -42,13 +43,21 @@ def _repeatable(parameter: Any) -> Any:
 
 
 def _warnings(option: Any, values: Sequence[str], others: Mapping[str, object]) -> Iterator[str]:
+    """Yield a warning for the values that an option drops, and for each that looks like a list."""
     flag = option.opts[0]
-    used = values if option.multiple else values[-1:]
-    remedy = f"repeat {flag}" if option.multiple else "run the command once for each"
-    if flag == "--size" and not any(map(others.get, NOT_WITH_SIZES[1:])):
+    if option.multiple:
+        used = values
+        remedy = f"repeat {flag}"
+    else:
+        used = values[-1:]
+        remedy = "run the command once for each"
+    if flag == "--size" and not any(others.get(name) for name in NOT_WITH_SIZES if name != "size"):
         remedy = "give --sizes in its place"
-    if unused := ", ".join(value for value in dict.fromkeys(values) if value not in used):
+    unused = ", ".join(value for value in dict.fromkeys(values) if value not in used)
+    if unused:
         yield f"{flag} {unused} is left out, because only the last one counts, {used[0]}: {remedy}"
-    for value in filter(LIKE_A_LIST.fullmatch, used if option.metavar in NUMBERS else ()):
-        number = value.replace(",", "")
-        yield f"{flag} {value} is read as one number, {number}: for several, {remedy}"
+    if option.metavar in NUMBERS:
+        for value in used:
+            if LIKE_A_LIST.fullmatch(value):
+                number = value.replace(",", "")
+                yield f"{flag} {value} is read as one number, {number}: for several, {remedy}"

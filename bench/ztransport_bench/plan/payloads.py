@@ -33,7 +33,8 @@ BYTES_MAX = 256 << 20
 holds in memory.
 """
 FUNCTION = re.compile(r".+:[^\W\d][\w.]*")
-KEY_BYTES_MAX, PAIR_OVERHEAD_BYTES = 255, 3
+KEY_BYTES_MAX = 255
+PAIR_OVERHEAD_BYTES = 3
 HEADER = re.compile(r"(?!grpc-|(?:te|content-type|host|connection)$)[0-9a-z_.-]+")
 
 Metadata = tuple[tuple[str, str], ...]
@@ -63,10 +64,13 @@ def packed(bodies: Iterable[bytes]) -> bytes:
 
 def unpacked(content: bytes) -> list[bytes]:
     """Split the output of `packed` into its bodies."""
-    bodies, end = [], 0
-    while (start := end + 4) <= len(content):
-        end = start + int.from_bytes(content[end:start], "little")
-        bodies.append(content[start:end])
+    bodies = []
+    offset = 0
+    while offset + 4 <= len(content):
+        start = offset + 4
+        length = int.from_bytes(content[offset:start], "little")
+        bodies.append(content[start : start + length])
+        offset = start + length
     return bodies
 
 
@@ -79,15 +83,15 @@ def payload(given: Path | str | bytes | Callable[[int], Any] | None) -> bytes | 
     path = Path(str(given)).expanduser()
     try:
         if path.is_dir():
-            return _folder(path)
+            return _read_folder(path)
         if FUNCTION.fullmatch(path.name) and not path.exists():
             return Bodies(function=handlers.named(path.name, path.parent, None, "--payload"))
     except OSError as error:
         raise BenchError(f"--payload {given}: {error.strerror}; check the path") from None
-    return _read(path)
+    return _read_body(path)
 
 
-def _read(path: Path) -> bytes:
+def _read_body(path: Path) -> bytes:
     remedy = "--payload takes a file with one message, a folder of such files, or MODULE:FUNCTION"
     try:
         return formats.read_bytes(path, remedy, SIZE_MAX)
@@ -95,21 +99,25 @@ def _read(path: Path) -> bytes:
         raise BenchError(str(error)) from None
 
 
-def _folder(path: Path) -> Bodies:
-    """The files of a folder and its subfolders by name, without hidden ones."""
-    visible = (one for one in path.rglob("*") if "/." not in f"/{one.relative_to(path)}")
-    files = sorted(one for one in visible if not one.is_dir())
+def _read_folder(path: Path) -> Bodies:
+    """Read the files of a folder and its subfolders in order of name, without hidden ones."""
+    files = []
+    for entry in path.rglob("*"):
+        is_hidden = any(part.startswith(".") for part in entry.relative_to(path).parts)
+        if not is_hidden and not entry.is_dir():
+            files.append(entry)
+    files.sort()
     if not files:
         raise BenchError(f"--payload {path}: the folder is empty; put one message in each file")
-    if sum(one.stat().st_size for one in files) > BYTES_MAX:
+    if sum(file.stat().st_size for file in files) > BYTES_MAX:
         raise BenchError(f"--payload {path}: the files exceed {BYTES_MAX >> 20} MiB; keep fewer")
-    return Bodies(files=tuple(map(_read, files)), names=tuple(map(str, files)))
+    return Bodies(files=tuple(map(_read_body, files)), names=tuple(map(str, files)))
 
 
 def metadata(given: Mapping[str, object] | Iterable[object]) -> Metadata:
     """Parse a mapping or KEY=VALUE words. Errors never show a value, which may be a token."""
     if isinstance(given, Mapping):
-        pairs = [(str(key), _value(key, value)) for key, value in given.items()]
+        pairs = [(str(key), _value_as_text(key, value)) for key, value in given.items()]
     else:
         words = [str(word).partition("=") for word in given]
         if not all(equals for _, equals, _ in words):
@@ -119,10 +127,14 @@ def metadata(given: Mapping[str, object] | Iterable[object]) -> Metadata:
         sizes = [(len(key.encode()), len(value.encode())) for key, value in pairs]
     except UnicodeError:
         raise BenchError("--metadata: keys and values must be valid UTF-8") from None
-    if not all(0 < key <= KEY_BYTES_MAX for key, _ in sizes) or len(dict(pairs)) < len(pairs):
+    keys_fit = all(0 < key_bytes <= KEY_BYTES_MAX for key_bytes, _ in sizes)
+    has_repeated_key = len(dict(pairs)) < len(pairs)
+    if not keys_fit or has_repeated_key:
         raise BenchError(f"--metadata: give each key once, with 1 to {KEY_BYTES_MAX} bytes")
-    if sum(PAIR_OVERHEAD_BYTES + sum(one) for one in sizes) > zt.Limits().metadata_bytes_max:
-        raise BenchError(f"--metadata: give at most {zt.Limits().metadata_bytes_max:,} bytes")
+    total = sum(PAIR_OVERHEAD_BYTES + key_bytes + value_bytes for key_bytes, value_bytes in sizes)
+    total_max = zt.Limits().metadata_bytes_max
+    if total > total_max:
+        raise BenchError(f"--metadata: give at most {total_max:,} bytes")
     return tuple(pairs)
 
 
@@ -137,7 +149,7 @@ def as_headers(pairs: Metadata) -> Metadata:
     return tuple(headers.items())
 
 
-def _value(key: str, value: object) -> str:
+def _value_as_text(key: str, value: object) -> str:
     if isinstance(value, bytes):
         return value.decode(errors="surrogateescape")
     if isinstance(value, bool) or not isinstance(value, str | int | float):

@@ -27,7 +27,9 @@ class Item(NamedTuple):
 
 def parse_sizes(given: Iterable[object], folder: Path) -> list[Item]:
     """Read the items, with files relative to `folder`. Raises BenchError."""
-    items = [_item(part, folder) for one in given for part in _split(one, folder)]
+    items = []
+    for value in given:
+        items += [_parse_item(part, folder) for part in _split(value, folder)]
     if not 2 <= len(items) <= COUNT_MAX:
         raise BenchError(
             f"{OPTION} takes 2 to {COUNT_MAX} sizes or files, {EXAMPLE}: for one, give --size or "
@@ -38,26 +40,32 @@ def parse_sizes(given: Iterable[object], folder: Path) -> list[Item]:
 
 def relative_to_file(given: Iterable[object], folder: Path) -> list[object]:
     """Make a TOML file's payload files relative to that file. Raises BenchError."""
-    return [value for item in parse_sizes(given, folder) for value in item.setting.values()]
+    values: list[object] = []
+    for setting, _ in parse_sizes(given, folder):
+        values += setting.values()
+    return values
 
 
 def _split(given: object, folder: Path) -> Iterator[object]:
-    if not isinstance(given, str) or _file(given, folder):
+    """Yield the parts of a text between its commas, unless the whole text names a file."""
+    if not isinstance(given, str) or _existing_file(given, folder):
         yield given
         return
-    for part in filter(None, map(str.strip, given.split(","))):
+    for word in given.split(","):
+        part = word.strip()
         if THOUSANDS.match(part):
             raise BenchError(f"{OPTION} {given}: commas separate the sizes, so write 4096 or 4KiB")
-        yield part
+        if part:
+            yield part
 
 
-def _item(given: object, folder: Path) -> Item:
+def _parse_item(given: object, folder: Path) -> Item:
     if isinstance(given, bytes):
         return Item({"payload": given})
     if not isinstance(given, Path):
         with suppress(BenchError):
             return Item({"size": quantities.size(OPTION, given)})
-    if isinstance(given, str | Path) and (path := _file(given, folder)):
+    if isinstance(given, str | Path) and (path := _existing_file(given, folder)):
         return Item({"payload": path}, path.name.encode(errors="replace").decode())
     shown = given if isinstance(given, str | Path | int | float) else type(given).__name__
     raise BenchError(
@@ -66,7 +74,7 @@ def _item(given: object, folder: Path) -> Item:
     )
 
 
-def _file(name: str | Path, folder: Path) -> Path | None:
+def _existing_file(name: str | Path, folder: Path) -> Path | None:
     with suppress(OSError, RuntimeError):  # The name is too long, or that of an unknown user.
         if (path := folder / Path(name).expanduser()).is_file():
             return path

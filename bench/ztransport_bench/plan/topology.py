@@ -67,19 +67,24 @@ class Broker(NamedTuple):
 
 def chain_processes(listeners: Sequence[tuple[Role, str]]) -> list[Process]:
     """Build a path from its listeners. The last one dials its peers as they dial it."""
-    dialled = [security for _, security in (*listeners[1:], listeners[-1])]
-    return [Process(*own, dials) for own, dials in zip(listeners, dialled, strict=True)]
+    next_listeners = [*listeners[1:], listeners[-1]]
+    path = []
+    for (role, listens), (_, dials) in zip(listeners, next_listeners, strict=True):
+        path.append(Process(role, listens, dials))
+    return path
 
 
 def list_brokers(path: Sequence[Process], followers: int) -> list[Broker]:
     """List the broker at the end of a path, and then its followers, which are built like it."""
-    sidecar = next((one for one in path if one.role == INBOUND_SIDECAR), None)
-    found = [Broker(path[-1], sidecar)]
+    server = path[-1]
+    sidecars = [process for process in path if process.role == INBOUND_SIDECAR]
+    sidecar = sidecars[0] if sidecars else None
+    brokers = [Broker(server, sidecar)]
     for server_name, sidecar_name in zip(FOLLOWERS[:followers], FOLLOWER_SIDECARS, strict=False):
-        own = sidecar and _renamed(sidecar, sidecar_name)
-        found.append(Broker(_renamed(path[-1], server_name), own))
-    return found
+        follower_sidecar = _with_name(sidecar, sidecar_name) if sidecar else None
+        brokers.append(Broker(_with_name(server, server_name), follower_sidecar))
+    return brokers
 
 
-def _renamed(process: Process, name: str) -> Process:
+def _with_name(process: Process, name: str) -> Process:
     return replace(process, role=process.role._replace(name=name, title=name.replace("_", " ")))
