@@ -36,8 +36,26 @@ def test_every_profile_names_existing_variants_and_workloads_and_has_a_plaintext
         assert {variants.PLAIN, variants.TWINS[0]} <= set(profile.variants)
 
 
-def test_the_standard_profile_has_every_variant() -> None:
-    assert workloads.profile("standard").variants == tuple(variants.VARIANTS)
+def test_the_standard_profile_keeps_its_26_variants() -> None:
+    shapes = {
+        "nginx": ("plain", "tls", "mesh", "mtls", "sidecars"),
+        "haproxy": ("plain", "tls", "mtls", "sidecars"),
+        "envoy": ("plain", "tls", "mesh", "mtls", "sidecars"),
+        "stunnel": ("tls",),
+        "relay": ("plain", "tls", "mtls", "sidecars"),
+    }
+    direct = ["plain", "plain-twin-1", "plain-twin-2", "gateway-tls", "tls", "mtls"]
+    proxied = [f"proxy-{shape}:{proxy}" for proxy in shapes for shape in shapes[proxy]]
+    assert workloads.profile("standard").variants == (*direct, *proxied, "edge")
+
+
+def test_a_preferred_proxy_without_http2_carries_no_grpc(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(variants, "PREFERRED", ("stunnel", "nginx"))
+    tools = {"stunnel": Tool("x", "1", "", ""), "nginx": Tool("x", "1", "", "", is_repack=True)}
+    assert not variants.carries("proxy-tls:stunnel", "grpc")
+    for protocol, proxy in (("zt/1", "stunnel"), ("grpc", "nginx")):
+        (variant,) = variants.resolved(["proxy-tls:auto"], tools, protocols=[protocol])
+        assert variant.proxy == proxy
 
 
 @pytest.mark.parametrize("table", [{"pattern": "request"}, {"payload_byte": 1}])
