@@ -42,39 +42,44 @@ def without_timeouts(config: pytest.Config) -> Iterator[None]:
             config.hook.pytest_timeout_cancel_timer(item=item)
             afterwards.callback(config.hook.pytest_timeout_set_timer, item=item, settings=settings)
         # Without pytest's own timeout, a timer of faulthandler's belongs to the user.
-        has_plugin = config.pluginmanager.has_plugin("faulthandler")
-        if has_plugin and (seconds := float(config.getini("faulthandler_timeout") or 0)) > 0:
-            faulthandler.cancel_dump_traceback_later()
-            afterwards.callback(_start_faulthandler, config, seconds)
+        if config.pluginmanager.has_plugin("faulthandler"):
+            seconds = float(config.getini("faulthandler_timeout") or 0)
+            if seconds > 0:
+                faulthandler.cancel_dump_traceback_later()
+                afterwards.callback(_start_faulthandler, config, seconds)
         yield
 
 
 def _start_faulthandler(config: pytest.Config, seconds: float) -> None:
     """Start pytest's own timer as pytest does. It has no public way to do that."""
-    plugin, exits = config.pluginmanager.getplugin("faulthandler"), False
-    key = getattr(plugin, "fault_handler_stderr_fd_key", None)
+    plugin = config.pluginmanager.getplugin("faulthandler")
+    stderr_key = getattr(plugin, "fault_handler_stderr_fd_key", None)
+    exits = False
     with suppress(ValueError):  # an older pytest lacks this setting
         exits = config.getini("faulthandler_exit_on_timeout")
-    if key:
-        faulthandler.dump_traceback_later(seconds, file=config.stash[key], exit=exits)
+    if stderr_key:
+        faulthandler.dump_traceback_later(seconds, file=config.stash[stderr_key], exit=exits)
 
 
 def progress(config: pytest.Config) -> Callable[[str], None]:
     """Return a callback that shows progress: in place on a terminal, else a line for each block."""
     reporter = config.pluginmanager.getplugin("terminalreporter")
     capture = config.pluginmanager.getplugin("capturemanager")
-    stages = [""]
+    last_stage = ""
 
     def show(line: str) -> None:
+        nonlocal last_stage
         stage = line.partition(",")[0]
-        if reporter is None or (stage == stages[-1] and not reporter.isatty()):
+        if reporter is None or (stage == last_stage and not reporter.isatty()):
             return
         with capture.global_and_fixture_disabled() if capture else nullcontext():
             if reporter.isatty() and not line.startswith(("warning: ", "note: ")):
                 reporter.rewrite(line, erase=True)
+            elif " left" in line:  # The time left would soon be wrong in a line that stays.
+                reporter.write_line(line.partition(": ")[0])
             else:
-                reporter.write_line(line.partition(": ")[0] if " left" in line else line)
+                reporter.write_line(line)
             reporter.flush()
-        stages[-1] = stage
+        last_stage = stage
 
     return show
