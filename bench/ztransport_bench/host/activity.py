@@ -43,21 +43,30 @@ class Links:
 
     def __init__(self) -> None:
         self._sockets = set[str]()
-        self._found: list[Ports] = []
+        self._links: list[Ports] = []
 
     def between(self, groups: Sequence[Collection[int]]) -> list[Ports]:
         """List them. The kernel's table is slow to read, so only a new socket causes that."""
         sockets = {name for pids in groups for pid in pids for name in _sockets_of(pid)}
         if not sockets <= self._sockets:
-            owners = {
-                ports: number
-                for number, pids in enumerate(groups)
-                for pid in pids
-                for ports in _connections_of(pid)
-            }
+            self._links = _find_links(groups)
             self._sockets = sockets
-            self._found = [own for own, one in owners.items() if owners.get(own[::-1], one) != one]
-        return self._found
+        return self._links
+
+
+def _find_links(groups: Sequence[Collection[int]]) -> list[Ports]:
+    """List the connections whose two ends belong to different groups of processes."""
+    group_by_ports = {}
+    for group, pids in enumerate(groups):
+        for pid in pids:
+            for ports in _connections_of(pid):
+                group_by_ports[ports] = group
+    links = []
+    for (local, remote), group in group_by_ports.items():
+        peer_group = group_by_ports.get((remote, local))
+        if peer_group is not None and peer_group != group:
+            links.append((local, remote))
+    return links
 
 
 def _sockets_of(pid: int) -> Iterator[str]:
@@ -72,5 +81,5 @@ def _connections_of(pid: int) -> list[Ports]:
     with suppress(psutil.Error):
         process = psutil.Process(pid)
         read = getattr(process, "net_connections", None) or process.connections  # before psutil 6
-        return [(one.laddr.port, one.raddr.port) for one in read("tcp") if one.raddr]
+        return [(link.laddr.port, link.raddr.port) for link in read("tcp") if link.raddr]
     return []

@@ -33,10 +33,14 @@ def changed(old: Path, new: Path) -> Iterator[Path]:
     """Yield the lists of dependencies in which two folders differ, as paths in the new one."""
     for pattern in LISTS:
         names = {file.relative_to(folder) for folder in (old, new) for file in folder.glob(pattern)}
-        yield from (new / name for name in names if _declared(old / name) != _declared(new / name))
+        yield from (
+            new / name
+            for name in names
+            if _read_dependencies(old / name) != _read_dependencies(new / name)
+        )
 
 
-def _declared(file: Path) -> list[Any]:
+def _read_dependencies(file: Path) -> list[Any]:
     """Reduce a file to its dependencies: without comments, settings and the project's version."""
     try:
         text = file.read_text("utf-8-sig", "replace")
@@ -44,15 +48,21 @@ def _declared(file: Path) -> list[Any]:
         return []
     with suppress(tomllib.TOMLDecodeError, AttributeError):  # Its lines are compared instead.
         if file.name == "pyproject.toml":
-            return list(filter(None, (_table(tomllib.loads(text), name) for name in TABLES)))
+            document = tomllib.loads(text)
+            tables = [_table(document, name) for name in TABLES]
+            return [table for table in tables if table]
         if file.name == "uv.lock":
             packages = tomllib.loads(text).get("package", ())
-            return [
-                one for one in packages if not {"editable", "virtual"} & {*one.get("source", ())}
-            ]
+            return [package for package in packages if not _is_in_project(package)]
     text = re.sub(r"(?m)(^|[ \t])#.*", "", text)
     entries = re.findall(REQUIREMENTS.get(file.name, r"\S.*"), text)
     return sorted("".join(entry.split()) for entry in entries)
+
+
+def _is_in_project(package: dict[str, Any]) -> bool:
+    """Whether a package of uv.lock is the project itself, and so no dependency."""
+    source = package.get("source", ())
+    return "editable" in source or "virtual" in source
 
 
 def _table(document: dict[str, Any], name: str) -> Any:

@@ -19,25 +19,26 @@ class Distributions:
         self.versions: dict[str, str] = {}
         """By normalised name, since a project's releases may spell it differently."""
         self._names: dict[str, str] = {}
-        for one in metadata.distributions():
+        for distribution in metadata.distributions():
             with suppress(OSError, ValueError, KeyError, TypeError, csv.Error):  # damaged metadata
-                self._add(one)
+                self._add(distribution)
 
     def _add(self, distribution: metadata.Distribution) -> None:
         if "Name" not in (fields := distribution.metadata):
             return
         name = re.sub(r"[-_.]+", "-", fields["Name"]).lower()
-        if (
-            name != BENCHMARK and name not in self.versions
-        ):  # The first on the path hides the others.
+        # The first distribution of a name on the path hides the others.
+        if name != BENCHMARK and name not in self.versions:
             self.versions[name] = fields["Version"]
             root = Path(str(distribution.locate_file(""))).resolve()
             self._names |= {f"{root}/{path}": name for path in _paths(distribution)}
 
     def name_of(self, file: Path) -> str:
         """Return the distribution of a resolved path; empty if it has none."""
-        paths = file, file.with_suffix(""), *file.parents
-        return next(filter(None, map(self._names.get, map(str, paths))), "")
+        for path in (file, file.with_suffix(""), *file.parents):
+            if name := self._names.get(str(path)):
+                return name
+        return ""
 
 
 def _paths(distribution: metadata.Distribution) -> list[str]:

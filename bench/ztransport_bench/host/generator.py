@@ -63,18 +63,18 @@ NAME = "ztransport-load"
 def program() -> str:
     """Return the load generator's path. Raises FileNotFoundError with the remedy."""
     local = Path(sysconfig.get_path("scripts")) / NAME
-    found = str(local) if local.is_file() else shutil.which(NAME)
-    if found is None:
+    path = str(local) if local.is_file() else shutil.which(NAME)
+    if path is None:
         raise FileNotFoundError(
             f"the load generator {NAME} is not in {local.parent}: install ztransport-bench again, "
             "or run `make build` in a checkout"
         )
-    return found
+    return path
 
 
 @cache
 def about() -> dict[str, str]:
     """Return the load generator's build `profile` and its `idle` strategy."""
-    done = subprocess.run([program(), "about"], capture_output=True, check=True)
-    found: dict[str, str] = json.loads(done.stdout)
-    return found
+    process = subprocess.run([program(), "about"], capture_output=True, check=True)
+    facts: dict[str, str] = json.loads(process.stdout)
+    return facts

@@ -15,7 +15,7 @@ _READ_ONLY = (
     *("-c", "core.splitIndex=false", "-c", "core.sparseCheckout=false"),
     *("-c", "core.fsmonitor=false", "-c", f"core.hooksPath={os.devnull}"),
 )
-_OF_A_HOOK = ("GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE")
+_HOOK_VARIABLES = ("GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE")
 """Git sets these for a hook. They would direct every command to that hook's repository."""
 _SUBMODULE = "160000 "
 
@@ -23,14 +23,16 @@ _SUBMODULE = "160000 "
 def run(folder: Path, *arguments: str, **variables: str) -> str:
     """Run a command in a folder, and return its output. Raises BenchError with Git's message."""
     command = ["git", *_READ_ONLY, "-C", str(folder), *arguments]
-    inherited = {name: one for name, one in os.environ.items() if name not in _OF_A_HOOK}
+    inherited = {name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES}
     try:
-        done = subprocess.run(command, capture_output=True, env=inherited | variables, check=False)
+        process = subprocess.run(
+            command, capture_output=True, env=inherited | variables, check=False
+        )
     except OSError as error:
         raise BenchError(f"git: {error.strerror}") from None
-    if done.returncode:
-        raise BenchError(done.stderr.decode(errors="replace").partition("\n")[0])
-    return os.fsdecode(done.stdout).removesuffix("\n")
+    if process.returncode:
+        raise BenchError(process.stderr.decode(errors="replace").partition("\n")[0])
+    return os.fsdecode(process.stdout).removesuffix("\n")
 
 
 def output(folder: Path, *arguments: str) -> str | None:
@@ -52,12 +54,19 @@ def untracked(files: Iterable[Path], *, only_ignored: bool = False) -> Iterator[
     by_folder = defaultdict[Path, list[tuple[str, Path]]](list)
     for file in files:
         # Git does not look behind a symbolic link. Asking in each folder reaches into submodules.
-        entry = next((one for one in reversed(file.parents) if one.is_symlink()), file)
+        entry = _outermost_link(file) or file
         by_folder[entry.parent].append((entry.name, file))
     selection = ("--others", "--ignored", "--exclude-standard") if only_ignored else ("--cached",)
     for folder, entries in by_folder.items():
         listed = {*(output(folder, "ls-files", "-z", *selection, ":(glob)*") or "").split("\0")}
         yield from (file for name, file in entries if (name in listed) == only_ignored)
+
+
+def _outermost_link(file: Path) -> Path | None:
+    for folder in reversed(file.parents):
+        if folder.is_symlink():
+            return folder
+    return None
 
 
 def unpack(repository: Path, commit: str, folder: Path, index: Path) -> None:

@@ -14,7 +14,8 @@ from collections.abc import Iterator
 __all__ = ["offloads", "queueing"]
 
 SIOCETHTOOL = 0x8946
-NAME_BYTES, REQUEST_BYTES = 16, 40
+NAME_BYTES = 16
+REQUEST_BYTES = 40
 OFFLOADS = {
     "rx-checksum": 0x14,
     "tx-checksum": 0x16,
@@ -25,8 +26,12 @@ OFFLOADS = {
 }
 """Maps each offload's name to the ETHTOOL_G… command of linux/ethtool.h that queries it."""
 
-RTM_GETLINK, NLM_F_REQUEST, IFLA_QDISC = 18, 1, 6
-NETLINK_HEADER, LINK_HEADER, ATTRIBUTE_HEADER = "=IHHII", "=BxHiII", "=HH"
+RTM_GETLINK = 18
+NLM_F_REQUEST = 1
+IFLA_QDISC = 6
+NETLINK_HEADER = "=IHHII"
+LINK_HEADER = "=BxHiII"
+ATTRIBUTE_HEADER = "=HH"
 REPLY_BYTES_MAX = 65_536
 
 
@@ -51,8 +56,8 @@ def queueing(interface: str) -> str | None:
     except OSError:
         return None
     begin = struct.calcsize(NETLINK_HEADER) + struct.calcsize(LINK_HEADER)
-    found = dict(_attributes(reply[begin:])).get(IFLA_QDISC)
-    return found.rstrip(b"\0").decode() if found else None
+    discipline = dict(_attributes(reply[begin:])).get(IFLA_QDISC)
+    return discipline.rstrip(b"\0").decode() if discipline else None
 
 
 def _is_on(query_socket: socket.socket, interface: str, command: int) -> bool:

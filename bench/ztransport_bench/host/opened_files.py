@@ -28,8 +28,9 @@ def inputs() -> dict[str, list[int]]:
 def stamp(file: Path) -> list[int] | None:
     """Return the size and the modification time; None unless this is a readable regular file."""
     with suppress(OSError, ValueError):
-        if stat.S_ISREG((found := file.stat()).st_mode) and os.access(file, os.R_OK):
-            return [found.st_size, found.st_mtime_ns]
+        status = file.stat()
+        if stat.S_ISREG(status.st_mode) and os.access(file, os.R_OK):
+            return [status.st_size, status.st_mtime_ns]
     return None
 
 

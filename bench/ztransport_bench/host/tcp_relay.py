@@ -41,7 +41,8 @@ class TcpRelay:
         recorders: Callable[[], tuple[Recorder, Recorder]] = _no_recorders,
     ) -> None:
         self.upstream = upstream
-        self._delay_s, self._recorders = delay_s, recorders
+        self._delay_s = delay_s
+        self._recorders = recorders
         self._listener = socket.create_server((_LOOPBACK, port))
         self._listener.settimeout(0)
         self.port: int = self._listener.getsockname()[1]

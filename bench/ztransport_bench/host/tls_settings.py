@@ -99,7 +99,7 @@ def certificate(chain_pem: bytes) -> dict[str, object]:
         "key": f"ECDSA {key.curve.name}",
         "signature": SIGNATURES[key.curve.name],
         "chain_certificates": len(chain),
-        "chain_bytes": sum(len(one.public_bytes(Encoding.DER)) for one in chain),
+        "chain_bytes": sum(len(certificate.public_bytes(Encoding.DER)) for certificate in chain),
     }
 
 

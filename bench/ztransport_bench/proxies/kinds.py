@@ -17,7 +17,8 @@ KINDS: dict[str, Kind] = {kind.name: kind for kind in (NGINX, HAPROXY, ENVOY, ST
 
 def found() -> tuple[dict[str, Tool], dict[str, str]]:
     """Return the usable proxies by name, and the reason and remedy for each missing one."""
-    tools, missing = dict[str, Tool](), dict[str, str]()
+    tools: dict[str, Tool] = {}
+    missing: dict[str, str] = {}
     for name, kind in KINDS.items():
         try:
             tools[name] = kind.find()

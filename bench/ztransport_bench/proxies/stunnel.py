@@ -34,7 +34,7 @@ sessionResume = no
 
 
 def find() -> Tool:
-    """The stunnel on PATH. Raises BenchError when there is none."""
+    """Find the stunnel on PATH. Raises BenchError when there is none."""
     return first_usable("stunnel", on_path("stunnel4", "stunnel"), _examine, REMEDY)
 
 
@@ -43,9 +43,9 @@ def _examine(path: str) -> Tool | str:
     version = re.search(r"stunnel (5\.\d+)", output)
     if version is None:
         return "does not run or is older than 5"
-    library = re.search(r"Running\s+with (.*)", output) or re.search(
-        r"Compiled\S* with (.*)", output
-    )
+    library = re.search(r"Running\s+with (.*)", output)
+    if library is None:
+        library = re.search(r"Compiled\S* with (.*)", output)
     build = re.search(r"^Threading:.*$", output, re.MULTILINE)
     return Tool(
         path,
