@@ -26,16 +26,19 @@ def ever_shorter_plans(
 ) -> list[Profile]:
     """Return this plan and ever shorter ones. All have the rates that the user named."""
     plans = [profile]
-    for plan in _steps(profile, keeps_variants=keeps_variants, keeps_workloads=keeps_workloads):
-        if plan != plans[-1] and (not keeps_variants or _has_all_variants(plan)):
+    for plan in _shorten(profile, keeps_variants=keeps_variants, keeps_workloads=keeps_workloads):
+        if keeps_variants and not _has_all_variants(plan):
+            continue
+        if plan != plans[-1]:
             plans.append(plan)
     return plans
 
 
-def _steps(plan: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> Iterator[Profile]:
+def _shorten(plan: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> Iterator[Profile]:
+    """Shorten a plan step by step: its rates, variants, blocks, and at last its workloads."""
     if plan.steps and not plan.targets:
         rate = None if plan.rates else SINGLE_RATE
-        plan = replace(plan, sweep=plan.sweep[:1], latency_rate=rate, closed_factors=(1.0, 1.0))
+        plan = replace(plan, sweep=(plan.sweep[0],), latency_rate=rate, closed_factors=(1.0, 1.0))
         yield plan
     if not keeps_variants:
         kept = ESSENTIAL_WITH_FOLLOWERS if plan.custom and plan.custom.followers else ESSENTIAL
@@ -44,14 +47,20 @@ def _steps(plan: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> Ite
     for count in BLOCKS:
         plan = replace(plan, blocks=min(count, plan.blocks))
         yield plan
-    # The workloads that the summary shows are the last to go.
+    if keeps_workloads:
+        return
+    # The workloads that the summary shows are the last to go, and the first of them stays.
     ranked = sorted(plan.workloads, key=lambda name: plan.row(name).role is None)
-    for name in () if keeps_workloads else reversed(ranked[1:]):
-        plan = replace(plan, workloads=tuple(one for one in plan.workloads if one != name))
+    for dropped in reversed(ranked[1:]):
+        plan = replace(plan, workloads=tuple(name for name in plan.workloads if name != dropped))
         yield plan
 
 
 def _has_all_variants(plan: Profile) -> bool:
-    return bool(plan.targets) or all(
-        any(variants.carries(name, group) for group in plan.groups) for name in plan.variants
-    )
+    """Whether each variant still has a workload that it can carry."""
+    if plan.targets:
+        return True
+    for name in plan.variants:
+        if not any(variants.carries(name, group) for group in plan.groups):
+            return False
+    return True
