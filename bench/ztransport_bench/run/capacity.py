@@ -15,7 +15,9 @@ STEP = 4
 """The factor by which each step of the search raises the concurrency: large enough that a real gain
 in throughput stands out from the noise of a few measurements.
 """
-GROWTH_MIN, OWN_GROWTH_MIN, DECLINE = 1.1, 1.3, 0.95
+GROWTH_MIN = 1.1
+OWN_GROWTH_MIN = 1.3
+DECLINE = 0.95
 """Thresholds for the throughput ratio after raising the concurrency by one step: a real gain for
 all variants together, a real gain for a single variant, and a real loss for a single variant.
 A single variant must reach its threshold in every round.
@@ -25,6 +27,7 @@ GAIN_MIN = 1.05
 STANDARD_ERRORS = 2.5
 """The reach of a median's 95 % interval, in standard errors of the mean."""
 QUEUEING = 20
+"""Messages mostly wait in queues if they take this many times as long as a single one."""
 BACKLOG_S = 0.5
 """The longest queueing delay that raising the concurrency may cause at a server. More would end in
 timeouts.
@@ -56,25 +59,37 @@ def search(
     pair, the old one is not measured again. `levels` has the bounds, and `latency_s` is the latency
     of a single message.
     """
-    chosen, climbing, level = dict.fromkeys(variants, levels.start), list(variants), levels.start
-    measure = cache(measure) if rounds == 1 else measure
-    while climbing and (higher := level * STEP) in levels:
-        if not (pairs := _pairs(climbing, level, rounds, measure)):
+    level = levels.start
+    chosen = dict.fromkeys(variants, level)
+    climbing = list(variants)
+    if rounds == 1:
+        measure = cache(measure)
+    while climbing and level * STEP in levels:
+        higher = level * STEP
+        pairs = _measure_pairs(climbing, level, rounds, measure)
+        if not pairs:
             return Capacity(chosen, is_plateau=False)
-        gains = {name: [high / low for low, high in own] for name, own in pairs.items()}
-        growing = [name for name, own in gains.items() if min(own) >= OWN_GROWTH_MIN]
-        waits_s = {name: higher / own[-1][1] for name, own in pairs.items()}
+        gains = {}
+        waits_s = {}
+        for name, throughputs in pairs.items():
+            gains[name] = [high / low for low, high in throughputs]
+            _, latest_high = throughputs[-1]
+            waits_s[name] = higher / latest_high  # Little's law
+        growing = [name for name in gains if min(gains[name]) >= OWN_GROWTH_MIN]
+        not_declining = [name for name in gains if max(gains[name]) >= DECLINE]
         # If messages mostly wait in queues, require a larger gain: a small one is noise, and a
         # longer queue slows every later measurement.
         is_queueing = min(waits_s.values()) > QUEUEING * latency_s
-        together = _gain(list(chain.from_iterable(gains.values())), is_cautious=is_queueing)
-        rising = [name for name, own in gains.items() if max(own) >= DECLINE]
-        keep, proceed = (GROWTH_MIN, OWN_GROWTH_MIN) if is_queueing else (GAIN_MIN, GROWTH_MIN)
-        if growing or together >= keep:
-            chosen |= dict.fromkeys(rising, higher)
-        if not growing and together < proceed:
+        gain_to_keep = GROWTH_MIN if is_queueing else GAIN_MIN
+        gain_to_proceed = OWN_GROWTH_MIN if is_queueing else GROWTH_MIN
+        joint_gain = _gain(list(chain.from_iterable(gains.values())), is_cautious=is_queueing)
+        if growing or joint_gain >= gain_to_keep:
+            chosen |= dict.fromkeys(not_declining, higher)
+        if not growing and joint_gain < gain_to_proceed:
             return Capacity(chosen, is_plateau=True)
-        climbing = [name for name in rising if name in growing or STEP * waits_s[name] <= BACKLOG_S]
+        climbing = [
+            name for name in not_declining if name in growing or STEP * waits_s[name] <= BACKLOG_S
+        ]
         level = higher
     return Capacity(chosen, is_plateau=not climbing)
 
@@ -90,17 +105,25 @@ def _gain(gains: Sequence[float], *, is_cautious: bool) -> float:
     return median(gains) / math.exp(STANDARD_ERRORS * error)
 
 
-def _pairs(
+def _measure_pairs(
     variants: Sequence[str], level: int, rounds: int, measure: Measure
 ) -> dict[str, list[tuple[float, float]]]:
     """Measure throughput at concurrency `level` and the next step, dropping variants that fail."""
-    found: dict[str, list[tuple[float, float]]] = {name: [] for name in variants}
+    pairs: dict[str, list[tuple[float, float]]] = {name: [] for name in variants}
     for number in range(rounds):
-        # The second of a pair finds warm caches, which would pass for a gain.
-        first, second = (level * STEP, level) if number % 2 else (level, level * STEP)
-        for name in list(found):
-            if (early := measure(name, first)) and (late := measure(name, second)):
-                found[name].append((early, late) if first == level else (late, early))
-            else:
-                del found[name]
-    return found
+        # The order alternates, because the second of a pair finds warm caches, which would pass
+        # for a gain.
+        order = [level, level * STEP]
+        if number % 2:
+            order.reverse()
+        for name in list(pairs):
+            throughputs = {}
+            for concurrency in order:
+                throughput = measure(name, concurrency)
+                if not throughput:
+                    del pairs[name]
+                    break
+                throughputs[concurrency] = throughput
+            if name in pairs:
+                pairs[name].append((throughputs[level], throughputs[level * STEP]))
+    return pairs

@@ -7,9 +7,9 @@ it would blame the server for that, and no pause between them is long enough for
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from itertools import count, groupby
+from itertools import groupby
 
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run.blocks import Place
@@ -31,30 +31,36 @@ def blocks(profile: Profile, places: Iterable[Place]) -> list[list[Place]]:
 
     The other loads follow, lightest first. Blocks that share processes are then one group.
     """
-    found = [list(own) for _, own in groupby(places, lambda place: place.block)]
+    by_block = [list(block) for _, block in groupby(places, lambda place: place.block)]
     if not profile.handlers:
-        return found
+        return by_block
     generations: list[list[Place]] = []
-    for block in found:
+    for block in by_block:
         if not generations or profile.restarts_at(block[0].block):
             generations.append([])
         generations[-1] += block
-    return [list(_ordered(own, profile.rates)) for own in generations]
+    return [_sort_by_load(generation, profile.rates) for generation in generations]
 
 
 def join_groups(profile: Profile, first: list[Place], second: list[Place]) -> list[Place]:
     """Return one group in place of two, for processes that serve both."""
-    return list(_ordered([*first, *second], profile.rates))
+    return _sort_by_load([*first, *second], profile.rates)
 
 
-def _ordered(places: Sequence[Place], judged: Sequence[float]) -> Iterator[Place]:
-    """Even a lighter load must not come first: a pause that it met would count for nothing."""
+def _sort_by_load(places: Sequence[Place], stated_rates: Sequence[float]) -> list[Place]:
+    """Put the user's rates first, then the other rates, then the closed loop, and renumber them.
+
+    Even a lighter load must not come first, because a pause that it met would not be judged.
+    """
 
     def rank(place: Place) -> tuple[bool, float]:
-        return place.cell.rate not in judged, place.cell.rate or math.inf
+        return place.cell.rate not in stated_rates, place.cell.rate or math.inf
 
-    orders: dict[int, Iterator[int]] = {}
+    next_orders: dict[int, int] = {}
     for place in places:
-        orders.setdefault(place.block, count(place.order))
+        next_orders.setdefault(place.block, place.order)
+    renumbered = []
     for place in sorted(places, key=rank):
-        yield replace(place, order=next(orders[place.block]))
+        renumbered.append(replace(place, order=next_orders[place.block]))
+        next_orders[place.block] += 1
+    return renumbered

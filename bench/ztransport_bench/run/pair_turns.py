@@ -18,6 +18,6 @@ def measure_sides(session: Session, spec: Asked, *, earlier_first: bool = False)
     if not spec.work.before:
         return [session.measure(spec)]
     first = session.measure(aim_at_side(spec, is_before=earlier_first))
-    again = replace(spec, repeats_bodies=True)
-    second = session.measure(aim_at_side(again, is_before=not earlier_first))
+    same_messages = replace(spec, repeats_bodies=True)
+    second = session.measure(aim_at_side(same_messages, is_before=not earlier_first))
     return [second, first] if earlier_first else [first, second]
