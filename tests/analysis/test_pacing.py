@@ -34,7 +34,7 @@ class SlowRun(runner._Run):
         found = dict.fromkeys(BRIEF.workloads, Calibration(5e-4, {}, False, 0.0, least_rate=1e4))
         return Schedule(BRIEF, found, RATES, 1)
 
-    def _window(self, place):
+    def _measure_window(self, place):
         cell = place.cell
         self.now += self._schedule.expected_s(cell)
         self.now += 0.1 * self.slowness * ((cell.workload, cell.variant) not in self.connected)

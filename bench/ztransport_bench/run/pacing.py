@@ -30,7 +30,9 @@ for calibration and for measurements that overrun.
 """
 REPEATS_LATE_S = 1.0
 """How far repeats may exceed `--duration`, whose last block leaves no time over."""
-CALIBRATION_S, SEARCH_BLOCK_S, SEARCH_FACTOR = 25.0, 22.5, 1.5
+CALIBRATION_S = 25.0
+SEARCH_BLOCK_S = 22.5
+SEARCH_FACTOR = 1.5
 """A run with a staircase aims at `CALIBRATION_S`, plus `SEARCH_BLOCK_S` per block and workload,
 so a cluster ends within four minutes even after three sustained loads. A slow server gets this
 factor times its other windows instead. The staircase has the time that those leave.
@@ -57,36 +59,50 @@ class Pacing:
         self._margin_s = 0.0 if profile.duration_s else MARGIN_S
         self._later_s = 0.0
         """The essential time of the blocks after the current one."""
-        self._whole = {name for name, row in profile.rows.items() if row.messages and self._lead}
+        self._p99_workloads = set[str]()
+        """The workloads that need all their open-loop rounds, to have the samples for a p99."""
+        if self._lead:
+            self._p99_workloads = {name for name, row in profile.rows.items() if row.messages}
         self._clock = clock
-        self._cell_s = {cell: expected_s(cell) for cell in {one.cell for one in chain(*blocks)}}
+        cells = {place.cell for place in chain(*blocks)}
+        self._cell_s = {cell: expected_s(cell) for cell in cells}
+        """The planned time of a window."""
         self._warm_s = dict(self._cell_s)
         """The time of a window on open connections."""
         self._cold_s: dict[Cell, float] = {}
         """The time of the first window after a restart, which may start servers and connect."""
         self._seen = set[Cell]()
+        """The cells that have had a window since the last restart."""
         self._start_s = profile.start_s * len(profile.variants)
         if profile.custom and profile.custom.handler:  # Slow start-ups overlap at best.
             self._start_s += profile.custom.handler.start_s
         self._restart_s = self._start_s
-        self._planned_s = self._left_s = sum(map(self._expected_s, chain(*blocks)))
+        self._planned_s = sum(map(self._expected_s, chain(*blocks)))
+        self._left_s = self._planned_s
+        """The planned time of the windows that are still to come."""
         self._planned_at = clock()
         # If calibration finds slow windows, the run still gets time for the blocks of a verdict.
-        first = chain(*blocks[:BLOCKS_MIN])
-        kept = (one for one in first if not (one.round and profile.has_time_limit))
-        needed = clock() + sum(map(self._expected_s, kept))
-        self._end = max(started + profile.seconds_expected, needed) + profile.spare_s
+        for_verdict = list(chain(*blocks[:BLOCKS_MIN]))
+        if profile.has_time_limit:
+            for_verdict = [place for place in for_verdict if place.round == 0]
+        verdict_at = clock() + sum(map(self._expected_s, for_verdict))
+        self._end = max(started + profile.seconds_expected, verdict_at) + profile.spare_s
         usual_s = SEARCH_BLOCK_S * len(profile.workloads) * len(blocks)
         self._search_end = started + CALIBRATION_S + max(usual_s, SEARCH_FACTOR * self._left_s)
 
     def _expected_s(self, place: Place) -> float:
-        return self._cell_s[place.cell] + (0 if place.order else self._start_s)
+        """Return a window's planned time. A block's first one includes the processes' start."""
+        if place.order == 0:
+            return self._cell_s[place.cell] + self._start_s
+        return self._cell_s[place.cell]
 
     def _is_essential(self, place: Place) -> bool:
-        return not place.round or bool(place.cell.rate and place.cell.workload in self._whole)
+        if place.round == 0:
+            return True
+        return bool(place.cell.rate) and place.cell.workload in self._p99_workloads
 
     def _warm_essential_s(self, places: Iterable[Place]) -> float:
-        return sum(self._warm_s[one.cell] for one in places if self._is_essential(one))
+        return sum(self._warm_s[place.cell] for place in places if self._is_essential(place))
 
     def end_at(self, end: float) -> None:
         """Set the time by which the last block must end, in place of the profile's limit."""
@@ -98,11 +114,12 @@ class Pacing:
 
     def is_out_of_time(self, block: int) -> bool:
         """Whether to give a block up. With `--duration`, a late verdict is better than none."""
-        return block >= (BLOCKS_MIN if self._profile.duration_s else 1) and self.allowed_s() < 0
+        blocks_needed = BLOCKS_MIN if self._profile.duration_s else 1
+        return block >= blocks_needed and self.allowed_s() < 0
 
     def late_s(self, places: Block, later: Sequence[Block]) -> float:
         """Estimate by how much even the essential rounds of these blocks will exceed the limit."""
-        return self._essential_s(places) + self._essential_of(later) - self.allowed_s()
+        return self._essential_s(places) + self._later_blocks_s(later) - self.allowed_s()
 
     def allowed_s(self) -> float:
         """Return the time until the run's limit, which is negative once that has passed."""
@@ -137,7 +154,9 @@ class Pacing:
 
     def measured(self, place: Place, seconds: float) -> None:
         """Note how long a window took."""
-        if (cell := place.cell) in self._seen:
+        cell = place.cell
+        if cell in self._seen:
+            # A moving average, so that one slow window changes the estimate only a little.
             self._warm_s[cell] += (seconds - self._warm_s[cell]) / 4
         else:
             self._cold_s[cell] = seconds
@@ -152,33 +171,44 @@ class Pacing:
         return self._restart_s + self._essential_s(blocks[0]) + warm_s < self.allowed_s() - MARGIN_S
 
     def kept(self, places: Block, later: Sequence[Block]) -> Iterator[Place]:
-        """Yield those of a block's windows that fit, in whole rounds."""
-        self._later_s = self._essential_of(later)
-        later_s = self._later_s + self._margin_s
-        spare_s = self.allowed_s() - later_s - self._essential_s(places)
-        further = [one.cell for one in chain(places, *later) if not self._is_essential(one)]
-        shares = self._shares(further, spare_s)
-        planned = Counter(_load(one) for one in {_round(one): one for one in places}.values())
-        left_s = self._left_s - sum(map(self._expected_s, places))
-        done = 0
-        for (*_, number), found in groupby(places, _round):
-            own = list(found)
-            share = shares[own[0].cell.workload in self._lead]
-            is_due = number <= round(share * (planned[_load(own[0])] - 1)) or share == 1
-            needed_s = self._essential_s(places[done:]) + sum(self._warm_s[one.cell] for one in own)
-            if self._is_essential(own[0]) or (is_due and needed_s + later_s < self.allowed_s()):
-                yield from own
-            done += len(own)
-        self._left_s = left_s
+        """Yield those of a block's windows that fit, in whole rounds.
+
+        Each round is decided when it is due, from the times of the windows before it.
+        """
+        self._later_s = self._later_blocks_s(later)
+        reserved_s = self._later_s + self._margin_s
+        spare_s = self.allowed_s() - reserved_s - self._essential_s(places)
+        further = [place.cell for place in chain(places, *later) if not self._is_essential(place)]
+        lead_share, other_share = self._shares(further, spare_s)
+        rounds = {(_load(place), place.round) for place in places}
+        rounds_by_load = Counter(load for load, _ in rounds)
+        left_after_s = self._left_s - sum(map(self._expected_s, places))
+        position = 0
+        for _, run_of_places in groupby(places, _round):
+            in_round = list(run_of_places)
+            first = in_round[0]
+            share = lead_share if first.cell.workload in self._lead else other_share
+            further_rounds = rounds_by_load[_load(first)] - 1
+            is_in_share = share == 1 or first.round <= round(share * further_rounds)
+            round_s = sum(self._warm_s[place.cell] for place in in_round)
+            needed_s = self._essential_s(places[position:]) + round_s + reserved_s
+            if self._is_essential(first) or (is_in_share and needed_s < self.allowed_s()):
+                yield from in_round
+            position += len(in_round)
+        self._left_s = left_after_s  # The dropped rounds are no longer to come either.
 
     def _shares(self, further: Sequence[Cell], spare_s: float) -> tuple[float, float]:
-        """Return the shares of these windows that fit: of the other workloads, and of the lead."""
+        """Return the shares of these windows that fit: of the leading workloads, and the others."""
+        if not further:
+            return 1.0, 1.0
         lead_s = sum(self._warm_s[cell] for cell in further if cell.workload in self._lead)
         other_s = sum(self._warm_s[cell] for cell in further) - lead_s
-        lead = min(1.0, spare_s / (lead_s + other_s / LEAD_WEIGHT)) if further else 1.0
-        return min(1.0, (spare_s - lead * lead_s) / other_s) if other_s else 1.0, lead
+        lead_share = min(1.0, spare_s / (lead_s + other_s / LEAD_WEIGHT))
+        if not other_s:
+            return lead_share, 1.0
+        return lead_share, min(1.0, (spare_s - lead_share * lead_s) / other_s)
 
-    def _essential_of(self, blocks: Sequence[Block]) -> float:
+    def _later_blocks_s(self, blocks: Sequence[Block]) -> float:
         """Estimate the essential rounds of blocks that have not begun, and their restarts."""
         seconds = 0.0
         for block in blocks:
@@ -189,12 +219,14 @@ class Pacing:
         return seconds
 
     def _essential_s(self, places: Block) -> float:
-        """Estimate the essential rounds. A load that has not run connects like those that have."""
-        known = [seconds - self._warm_s[cell] for cell, seconds in self._cold_s.items()]
-        extra_s = max(0.0, fmean(known or [0.0]))
-        cells = {one.cell: self._warm_s[one.cell] for one in places if not one.round}
-        first_s = sum(self._cold_s.get(cell, warm_s + extra_s) for cell, warm_s in cells.items())
-        return first_s - sum(cells.values()) + self._warm_essential_s(places)
+        """Estimate the essential rounds on new processes, where each cell must connect first."""
+        connecting_s = [cold_s - self._warm_s[cell] for cell, cold_s in self._cold_s.items()]
+        # A cell that has not run yet is taken to connect like those that have.
+        usual_s = max(0.0, fmean(connecting_s)) if connecting_s else 0.0
+        cells = dict.fromkeys(place.cell for place in places if place.round == 0)
+        cold_s = sum(self._cold_s.get(cell, self._warm_s[cell] + usual_s) for cell in cells)
+        warm_s = sum(self._warm_s[cell] for cell in cells)
+        return cold_s - warm_s + self._warm_essential_s(places)
 
 
 def _load(place: Place) -> tuple[str, float | None]:
