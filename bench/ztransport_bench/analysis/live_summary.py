@@ -1,4 +1,4 @@
-"""Summarises a run that this process is writing, once for all who need that."""
+"""Caches the summary of the run that this process is writing, since several steps need it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ class Analysis:
         self._key: object = None
 
     def of(self, record: Run | RunDirectory) -> tuple[Run, Summary]:
-        """Return a run whose blocks are all measured, and its summary, as its report will."""
+        """Return a run whose blocks are all measured, and its summary.
+
+        The run is marked as complete, so that it is judged as in its final report.
+        """
         run = Run(record.path, {**record.manifest, "complete": True}, record.windows)
         key = run.path, len(run.windows)
         if self._summary is None or key != self._key:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ztransport_bench.analysis.record import Record
+from ztransport_bench.analysis.scenario import scenario_of
 from ztransport_bench.plan.workloads import load_workloads
 
 
@@ -11,20 +12,23 @@ def measured_commit(manifest: Record, digits: int | None = None) -> str | None:
     code = manifest.get("pair") or manifest.get("code") or {}
     if not code.get("commit"):
         return None
-    return f"{code['commit'][:digits]}{'-dirty' if code.get('commit_is_dirty') else ''}"
+    commit: str = code["commit"][:digits]
+    return f"{commit}-dirty" if code.get("commit_is_dirty") else commit
 
 
 def workload_description(manifest: Record, workload: str) -> Record:
     """Return the description of one of the user's workloads; empty for a preset."""
-    scenario = manifest["scenario"]
-    return scenario.get("sizes", {}).get(workload) or scenario.get("custom") or {}
+    scenario = scenario_of(manifest)
+    return scenario.sizes.get(workload) or scenario.custom
 
 
 def payload_bytes(manifest: Record, workload: str) -> int | None:
     """Return the size of a workload's requests; None if the record does not tell."""
     if preset := load_workloads().get(workload):
         return preset.payload_bytes
-    described = workload_description(manifest, workload)
-    size: int | None = described.get("payload_bytes")
+    description = workload_description(manifest, workload)
+    size: int | None = description.get("payload_bytes")
     # The sizes of a payload function's bodies are recorded as 0.
-    return None if size == 0 and described.get("bodies_sha256") else size
+    if size == 0 and description.get("bodies_sha256"):
+        return None
+    return size

@@ -17,17 +17,21 @@ if TYPE_CHECKING:
 
 def differ(first: Record, second: Record) -> bool:
     """Whether two environments disagree on a fact of their processors that both have recorded."""
-    ours, theirs = _facts(first), _facts(second)
-    return any(ours[name] != theirs[name] for name in ours.keys() & theirs.keys())
+    first_facts = _facts(first)
+    second_facts = _facts(second)
+    shared_names = first_facts.keys() & second_facts.keys()
+    return any(first_facts[name] != second_facts[name] for name in shared_names)
 
 
 def _facts(environment: Record) -> Record:
+    """Collect the recorded facts that identify an environment's processor."""
     machine = environment.get("machine", {})
     facts = {name: environment.get(name) for name in ("architecture", "cpu_model", "cpu_flags")}
     facts["model_number"] = machine.get("model_number")
-    # Records without the timer have a vendor too, but were never told apart by it.
+    # Only ARM chips, whose records have the timer's frequency, are told apart by their vendor.
     if machine.get("arm_timer_mhz"):
-        facts |= {name: machine.get(name) for name in ("arm_timer_mhz", "vendor")}
+        facts["arm_timer_mhz"] = machine["arm_timer_mhz"]
+        facts["vendor"] = machine.get("vendor")
     caches = machine.get("caches") or {}
     # A virtual machine's share of the L3 cache varies.
     facts |= {name: size for name, size in caches.items() if not name.startswith("L3")}
@@ -50,5 +54,6 @@ def arm_chip(environment: Record) -> Iterator[str]:
     facts = _facts(environment)
     if "vendor" in facts:
         yield str(facts["vendor"])
-    if isinstance(timer := facts.get("arm_timer_mhz"), int | float):
-        yield f"{timer:g}MHz timer"
+    timer_mhz = facts.get("arm_timer_mhz")
+    if isinstance(timer_mhz, int | float):
+        yield f"{timer_mhz:g}MHz timer"

@@ -26,7 +26,7 @@ def timestamp() -> str:
 
 
 class StealMeter:
-    """Measures, from its creation on, what the hypervisor takes of a comparison's two cores."""
+    """Measures the steal time of a comparison's two cores, from the meter's creation on."""
 
     def __init__(self) -> None:
         self._cores = {placement()[role] for role in ("generator", "broker")}
@@ -93,11 +93,11 @@ def read_kind(path: Path, kind: str) -> Record:
     """Read a record that a command names; exit with advice if it is not one of this kind."""
     remedy = "--record shows an existing record, and --run measures a new one"
     try:
-        found = read(path)
+        record = read(path)
     except OSError as error:
         raise SystemExit(f"{path}: {error.strerror}; {remedy}") from None
     except ValueError:
-        found = {}
-    if found.get("kind") != kind:
+        record = {}
+    if record.get("kind") != kind:
         raise SystemExit(f"{path} is not a {kind} record; {remedy}")
-    return found
+    return record

@@ -10,34 +10,43 @@ Core = tuple[object, object]
 """A machine, and the number of one of its cores."""
 
 HOST_ROLES = {"server_proxy": "proxy", **dict.fromkeys(FOLLOWERS, "broker")}
+"""The role under which a host is recorded, for the processes whose own role is not."""
 
 
 def broker_count(manifest: Record, workload: str) -> int:
     """Return the number of a workload's brokers."""
-    count: int = scenario_of(manifest).brokers.get(workload, 1)
-    return count
+    return scenario_of(manifest).brokers.get(workload, 1)
 
 
 def core_of(manifest: Record, workload: str, role: str) -> Core:
     """Return the core that a role was pinned to in a workload."""
-    scenario = manifest["scenario"]
-    key = "cluster_placement" if workload in scenario.get("cluster", ()) else "placement"
-    owner = role.removesuffix("_sidecar")
+    scenario = scenario_of(manifest)
+    if workload in scenario.cluster:
+        key = "cluster_placement"
+        placement = scenario.cluster_placement
+    else:
+        key = "placement"
+        placement = scenario.placement
+    owner = role.removesuffix("_sidecar")  # A sidecar runs on the host of the process it serves.
     host_role = HOST_ROLES.get(owner, owner)
-    hosts = (item for item in manifest.get("hosts", {}).items() if host_role in item[1]["roles"])
-    name, host = next(hosts, ("", scenario))
-    return host.get("machine_id") or name, (host.get(key) or scenario.get(key, {})).get(role)
+    for name, host in manifest.get("hosts", {}).items():
+        if host_role in host["roles"]:
+            host_placement = host.get(key) or placement
+            return host.get("machine_id") or name, host_placement.get(role)
+    return "", placement.get(role)  # A run on one machine records no hosts.
 
 
 def has_gateway(manifest: Record, workload: str) -> bool:
     """Whether a workload's requests pass a gateway."""
-    scenario = manifest["scenario"]
-    via = (scenario.get("custom") or {}).get("via", workload)
-    return workload in scenario.get("cluster", ()) or via.startswith("gateway")
+    scenario = scenario_of(manifest)
+    via: str = scenario.custom.get("via", workload)  # A preset has no "via", so its name tells.
+    return workload in scenario.cluster or via.startswith("gateway")
 
 
 def server_cores(manifest: Record, workload: str) -> set[Core]:
     """Return the cores of a workload's servers, without those that only a proxy had."""
-    roles = ("broker", "gateway") if has_gateway(manifest, workload) else ("broker",)
-    followers = FOLLOWERS[: broker_count(manifest, workload) - 1]
-    return {core_of(manifest, workload, role) for role in (*roles, *followers)}
+    roles = ["broker"]
+    if has_gateway(manifest, workload):
+        roles.append("gateway")
+    roles += FOLLOWERS[: broker_count(manifest, workload) - 1]
+    return {core_of(manifest, workload, role) for role in roles}

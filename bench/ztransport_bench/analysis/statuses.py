@@ -9,8 +9,14 @@ from __future__ import annotations
 __all__ = ["FAILURES"]
 
 FAILURES = frozenset(
-    (
-        *("CANCELLED", "UNKNOWN", "DEADLINE_EXCEEDED", "PERMISSION_DENIED", "UNIMPLEMENTED"),
-        *("INTERNAL", "UNAVAILABLE", "UNAUTHENTICATED"),
-    )
+    {
+        "CANCELLED",
+        "UNKNOWN",
+        "DEADLINE_EXCEEDED",
+        "PERMISSION_DENIED",
+        "UNIMPLEMENTED",
+        "INTERNAL",
+        "UNAVAILABLE",
+        "UNAUTHENTICATED",
+    }
 )
