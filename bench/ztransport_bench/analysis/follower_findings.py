@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -14,39 +14,50 @@ BACKGROUND_SHARE_MIN = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Findings:
-    """Followers by their numbers, which are those of `BENCH_BROKER`."""
+    """What a report notes about the followers. They are numbered as in `BENCH_BROKER`."""
 
     behind: list[int] = field(default_factory=list)
-    """Those that were still at work after a sustained load."""
+    """The followers that were still at work after a sustained load."""
     in_background: list[int] = field(default_factory=list)
-    """Those with much of the brokers' CPU time between windows."""
+    """The followers with much of the brokers' CPU time between windows."""
     cut_share: float = 0.0
     """The share of the windows that ended before the brokers' work did."""
 
 
 def summarise_followers(windows: Sequence[Record]) -> Findings:
     """Summarise the windows that had followers."""
-    if not (own := [window for window in windows if "followers" in window]):
+    with_followers = [window for window in windows if "followers" in window]
+    if not with_followers:
         return Findings()
-    behind = {number for window in own for number in window["followers"].get("behind", ())}
-    cut = sum(not window["followers"]["is_whole"] for window in own)
-    return Findings(sorted(behind), _in_background(own), cut / len(own))
+    behind: set[int] = set()
+    for window in with_followers:
+        behind.update(window["followers"].get("behind", ()))
+    cut_windows = sum(not window["followers"]["is_whole"] for window in with_followers)
+    return Findings(
+        behind=sorted(behind),
+        in_background=_find_background_workers(with_followers),
+        cut_share=cut_windows / len(with_followers),
+    )
 
 
-def _in_background(windows: Sequence[Record]) -> list[int]:
-    used_s = Counter[int]()
-    for window in (one for one in windows if "between" in one):
+def _find_background_workers(windows: Sequence[Record]) -> list[int]:
+    """Return the followers that used much CPU time between windows."""
+    used_s = defaultdict[int, float](float)
+    for window in windows:
+        if "between" not in window:
+            continue
         followers_s = window["followers"].get("between_cpu_s", ())
-        used_s.update(
-            dict(enumerate([window["between"]["cpu_s"] - sum(followers_s), *followers_s]))
-        )
+        # Broker 0 is the first one, which is no follower. The window's figure is that of all.
+        used_s[0] += window["between"]["cpu_s"] - sum(followers_s)
+        for number, seconds in enumerate(followers_s, 1):
+            used_s[number] += seconds
     least_s = BACKGROUND_SHARE_MIN * max(used_s.values(), default=0)
-    return [number for number, seconds in used_s.items() if number and seconds > least_s]
+    return [number for number, seconds in used_s.items() if number != 0 and seconds > least_s]
 
 
 def cpu_share(windows: Sequence[Record]) -> float | None:
     """Return the followers' part of the brokers' CPU time; None if there are no followers."""
-    own = [window for window in windows if "followers" in window]
-    followers_us = sum(sum(one["followers"]["cpu_us"]) * one["count"] for one in own)
-    brokers_us = sum((one["cpu_us"]["broker"] or 0) * one["count"] for one in own)
+    windows = [window for window in windows if "followers" in window]
+    followers_us = sum(sum(window["followers"]["cpu_us"]) * window["count"] for window in windows)
+    brokers_us = sum((window["cpu_us"]["broker"] or 0) * window["count"] for window in windows)
     return float(followers_us / brokers_us) if brokers_us else None

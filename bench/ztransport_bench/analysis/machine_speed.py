@@ -18,8 +18,11 @@ WINDOWS_MIN = 6
 
 def swing(windows: Iterable[Record]) -> float:
     """Divide the reference's 90th percentile of throughput by its 10th; 1 if too few are known."""
-    closed = (one for one in windows if (one["variant"], one["load"]) == (REFERENCE.name, "closed"))
-    rates = [one["count"] / one["seconds"] for one in closed if validity.counts(one, rough=False)]
+    rates = []
+    for window in windows:
+        is_closed_reference = window["variant"] == REFERENCE.name and window["load"] == "closed"
+        if is_closed_reference and validity.counts(window, rough=False):
+            rates.append(window["count"] / window["seconds"])
     if len(rates) < WINDOWS_MIN:
         return 1.0
     deciles: list[float] = quantiles(rates, n=10, method="inclusive")
