@@ -12,59 +12,78 @@ from ztransport_bench.host.profiler import Owner
 REST = "<rest of the server>"
 
 
-def grown_functions(rounds: Sequence[Round], *rise: float) -> list[str]:
-    """Name the user's functions that grew, with their libraries. `rise` is as for `grown`."""
-    return profile_growth.find_grown_functions(_grouped(rounds, lambda one: one.function), *rise)
+def grown_functions(
+    rounds: Sequence[Round], messages: float, before_us: float, now_us: float
+) -> list[str]:
+    """Name the user's functions that grew, counting the time of the libraries that they call.
+
+    `before_us` and `now_us` are the measured CPU times for each of the profiles' `messages`.
+    """
+    by_function = _group_rounds(rounds, lambda owner: owner.function)
+    return profile_growth.find_grown_functions(by_function, messages, before_us, now_us)
 
 
-def grown_libraries(rounds: Sequence[Round], *rise: float) -> Iterator[Owner]:
+def grown_libraries(
+    rounds: Sequence[Round], messages: float, before_us: float, now_us: float
+) -> Iterator[Owner]:
     """Yield each library that grew, with its function that grew most and that function's caller."""
-    # All other time competes, so that work which has only moved into a library cancels out.
-    grouped = _grouped(rounds, lambda one: one.distribution or one.function or REST)
-    for name in profile_growth.find_grown_functions(grouped, *rise):
-        if added_s := _added_s(rounds, name):
-            # A new release may have moved a function to another module.
-            added_s = _greatest(added_s, lambda one: one.inner.partition(":")[2])
-            added_s = _greatest(added_s, lambda one: one.function)
-            yield max(added_s, key=added_s.__getitem__)
+    # The time outside libraries is kept, so that work which has only moved into one cancels out.
+    by_library = _group_rounds(rounds, lambda owner: owner.distribution or owner.function or REST)
+    for name in profile_growth.find_grown_functions(by_library, messages, before_us, now_us):
+        added_s = _added_s_by_owner(rounds, name)
+        if not added_s:  # The name is not that of a library.
+            continue
+        # A new release may have moved a function to another module, so the module is ignored.
+        added_s = _keep_largest_group(added_s, lambda owner: owner.inner.partition(":")[2])
+        added_s = _keep_largest_group(added_s, lambda owner: owner.function)
+        yield max(added_s, key=added_s.__getitem__)
 
 
 def at_equal_use(rounds: Sequence[Round], entries: Sequence[Mapping[str, int]]) -> list[Round]:
-    """Raise the earlier libraries' times to the number of calls that the new code makes to them."""
-    now, was = entries
-    factors = {entry: max(1, now.get(entry, 0) / calls) for entry, calls in was.items()}
-    return [
-        [new, {name: old[name] * factors.get(Owner.parsed(name).entry, 1) for name in old}]
-        for new, old in rounds
-    ]
+    """Scale the earlier libraries' times up to the number of calls that the new code makes.
+
+    A library is then not blamed for being called more often. `entries` counts the calls of each
+    library's entry point: in the new code, and in the earlier.
+    """
+    new_calls, old_calls = entries
+    factors = {entry: max(1, new_calls.get(entry, 0) / calls) for entry, calls in old_calls.items()}
+    scaled_rounds: list[Round] = []
+    for new, old in rounds:
+        scaled_old = {name: old[name] * factors.get(Owner.parsed(name).entry, 1) for name in old}
+        scaled_rounds.append([new, scaled_old])
+    return scaled_rounds
 
 
-def _grouped(rounds: Sequence[Round], group: Callable[[Owner], str]) -> list[Round]:
+def _group_rounds(rounds: Sequence[Round], group: Callable[[Owner], str]) -> list[Round]:
     """Add up the seconds of each group of owners, and drop the owners without a group."""
 
-    def side(seconds: Mapping[str, float]) -> Mapping[str, float]:
+    def add_up(profile: Mapping[str, float]) -> Mapping[str, float]:
         totals = defaultdict[str, float](float)
-        for name, spent_s in seconds.items():
+        for name, spent_s in profile.items():
             totals[group(Owner.parsed(name))] += spent_s
         totals.pop("", None)
         return totals
 
-    return [[*map(side, sides)] for sides in rounds]
+    return [[add_up(new), add_up(old)] for new, old in rounds]
 
 
-def _added_s(rounds: Sequence[Round], library: str) -> dict[Owner, float]:
+def _added_s_by_owner(rounds: Sequence[Round], library: str) -> dict[Owner, float]:
+    """Return the seconds that each owner within a library has added, in all rounds."""
     added_s = defaultdict[Owner, float](float)
     for new, old in rounds:
         for name in {*new, *old}:
-            if (owner := Owner.parsed(name)).distribution == library:
+            owner = Owner.parsed(name)
+            if owner.distribution == library:
                 added_s[owner] += new.get(name, 0.0) - old.get(name, 0.0)
     return added_s
 
 
-def _greatest(added_s: Mapping[Owner, float], group: Callable[[Owner], str]) -> dict[Owner, float]:
+def _keep_largest_group(
+    added_s: Mapping[Owner, float], group: Callable[[Owner], str]
+) -> dict[Owner, float]:
     """Keep the group of owners that added most."""
     totals = defaultdict[str, float](float)
     for owner, seconds in added_s.items():
         totals[group(owner)] += seconds
-    greatest = max(totals, key=totals.__getitem__)
-    return {owner: seconds for owner, seconds in added_s.items() if group(owner) == greatest}
+    largest = max(totals, key=totals.__getitem__)
+    return {owner: seconds for owner, seconds in added_s.items() if group(owner) == largest}

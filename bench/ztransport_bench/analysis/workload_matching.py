@@ -16,26 +16,35 @@ def match_workloads(a: Record, b: Record) -> dict[str, str]:
 
     A size is named after its length, so a payload file's workload changes its name with an edit.
     """
-    old, new = (scenario_of(one).sizes for one in (a, b))
-    if not (old and new):
-        theirs = scenario_of(b).workloads
-        return {name: name for name in scenario_of(a).workloads if name in theirs}
-    candidates = [(rank, at, to) for at in old for to in new if (rank := _rank(old[at], new[to]))]
-    found: dict[str, str] = {}
-    for _, at, to in sorted(candidates):
-        if at not in found and to not in found.values():
-            found[at] = to
-    return found
+    old = scenario_of(a)
+    new = scenario_of(b)
+    if not (old.sizes and new.sizes):
+        return {name: name for name in old.workloads if name in new.workloads}
+    candidates = []
+    for old_name, old_size in old.sizes.items():
+        for new_name, new_size in new.sizes.items():
+            if rank := _rank_match(old_size, new_size):
+                candidates.append((rank, old_name, new_name))
+    partners: dict[str, str] = {}
+    for _, old_name, new_name in sorted(candidates):
+        if old_name not in partners and new_name not in partners.values():
+            partners[old_name] = new_name
+    return partners
 
 
-def _rank(old: Record, new: Record) -> tuple[int, float] | None:
-    """Order the evidence that two sizes are one, from the strongest; None if there is none."""
+def _rank_match(old: Record, new: Record) -> tuple[int, float] | None:
+    """Rank the evidence that two sizes are the same workload; None if there is none.
+
+    The strongest evidence sorts first: the same file name, then the same length, then two files of
+    similar length of which one has no recorded name.
+    """
     distance = abs(math.log(new["payload_bytes"] / old["payload_bytes"]))
-    names = old.get("payload_file"), new.get("payload_file")
-    if all(names) and names[0] == names[1]:
+    have_names = old.get("payload_file") and new.get("payload_file")
+    if have_names and old["payload_file"] == new["payload_file"]:
         return 0, distance
-    if not distance:
+    if distance == 0:
         return 1, distance
     are_files = old.get("payload_sha256") and new.get("payload_sha256")
-    is_near = distance <= math.log(EDITED_FACTOR)
-    return (2, distance) if are_files and is_near and not all(names) else None
+    if are_files and not have_names and distance <= math.log(EDITED_FACTOR):
+        return 2, distance
+    return None
