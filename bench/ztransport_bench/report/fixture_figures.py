@@ -11,30 +11,13 @@ from ztransport_bench.analysis.statistics import Costs, Scene
 
 def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
     """Flatten a variant's results under one load for JSON. Ratios are to the baseline."""
-    figures: dict[str, Any] = {"valid": costs.valid, "invalid": costs.invalid_windows}
-    figures |= {"blocks": costs.blocks, "blocks_counted": costs.blocks_counted}
-    figures["rough"] = costs.rough
-    if costs.cpu_us is not None:
-        figures["cpu_us"] = costs.cpu_us.median
-    figures |= {name: getattr(costs, name) for name in ("rejected", "failed", "unfinished")}
-    figures["server_cores"] = costs.server_cores
-    figures["server_cpu_us"] = costs.server_cpu_us and costs.server_cpu_us.median
-    figures["statuses"] = costs.statuses
-    figures["bytes_per_second"] = costs.bytes_per_second
-    if scene.load == "open":
-        figures |= {"rate": scene.rate, "cores": costs.cores, "overloaded": costs.is_overloaded}
-        figures["state"] = costs.state
-        figures["overall_p99_us"] = costs.overall and costs.overall.p99_us
-        figures |= {f"response_p{100 * p:g}_us": us for p, us in costs.response_us.items()}
-    elif costs.throughput is not None:
-        figures |= {"throughput": costs.throughput.median, "limited_by": costs.limited_by}
-    for one in scene.comparisons:
-        if one.over == costs.variant and one.base == scene.baseline:
-            figures[f"{one.metric}_ratio"] = one.ratio.median
-            figures[f"{one.metric}_ratio_interval"] = [one.ratio.low, one.ratio.high]
-            figures[f"{one.metric}_verdict"] = one.verdict
-            figures[f"{one.metric}_finding"] = one.finding
-    figures |= _additions(costs) | _unbroken(costs)
+    figures = {
+        **_common_figures(costs),
+        **_load_figures(scene, costs),
+        **_ratio_figures(scene, costs.variant),
+        **_added_figures(costs),
+        **_sustained_figures(costs),
+    }
     return {f"{scene.load}_{name}": value for name, value in figures.items()}
 
 
@@ -42,12 +25,66 @@ def capacity_figures(decision: Decision, variant: str) -> dict[str, Any]:
     """Flatten a variant's capacity and rate to plan with, where the run has them."""
     capacity = asdict(decision.capacity[variant]) if variant in decision.capacity else {}
     figures = {f"capacity_{name}": value for name, value in capacity.items()}
-    if (trials := decision._evidence.trials.get(variant)) and (capacity or trials.sustained):
+    trials = decision._evidence.trials.get(variant)
+    if trials and (capacity or trials.sustained):
         figures["sustained_rate"] = trials.sustained_rate
     return figures
 
 
-def _additions(costs: Costs) -> dict[str, Any]:
+def _common_figures(costs: Costs) -> dict[str, Any]:
+    """Return the figures that both open and closed loops have."""
+    figures: dict[str, Any] = {
+        "valid": costs.valid,
+        "invalid": costs.invalid_windows,
+        "blocks": costs.blocks,
+        "blocks_counted": costs.blocks_counted,
+        "rough": costs.rough,
+    }
+    if costs.cpu_us is not None:
+        figures["cpu_us"] = costs.cpu_us.median
+    return figures | {
+        "rejected": costs.rejected,
+        "failed": costs.failed,
+        "unfinished": costs.unfinished,
+        "server_cores": costs.server_cores,
+        "server_cpu_us": costs.server_cpu_us.median if costs.server_cpu_us else None,
+        "statuses": costs.statuses,
+        "bytes_per_second": costs.bytes_per_second,
+    }
+
+
+def _load_figures(scene: Scene, costs: Costs) -> dict[str, Any]:
+    """Return the latency of an open loop, or the throughput of a closed one."""
+    if scene.load == "open":
+        percentiles = {
+            f"response_p{100 * share:g}_us": us for share, us in costs.response_us.items()
+        }
+        return {
+            "rate": scene.rate,
+            "cores": costs.cores,
+            "overloaded": costs.is_overloaded,
+            "state": costs.state,
+            "overall_p99_us": costs.overall.p99_us if costs.overall else None,
+            **percentiles,
+        }
+    if costs.throughput is None:
+        return {}
+    return {"throughput": costs.throughput.median, "limited_by": costs.limited_by}
+
+
+def _ratio_figures(scene: Scene, variant: str) -> dict[str, Any]:
+    figures: dict[str, Any] = {}
+    for comparison in scene.comparisons:
+        if comparison.over == variant and comparison.base == scene.baseline:
+            metric = comparison.metric
+            figures[f"{metric}_ratio"] = comparison.ratio.median
+            figures[f"{metric}_ratio_interval"] = [comparison.ratio.low, comparison.ratio.high]
+            figures[f"{metric}_verdict"] = comparison.verdict
+            figures[f"{metric}_finding"] = comparison.finding
+    return figures
+
+
+def _added_figures(costs: Costs) -> dict[str, Any]:
     """Return what a variant adds to plaintext. A single repetition gives no interval."""
     figures: dict[str, Any] = {}
     for name in ("added_server_cpu_us", "added_p50_us", "added_p90_us"):
@@ -57,6 +94,9 @@ def _additions(costs: Costs) -> dict[str, Any]:
     return figures
 
 
-def _unbroken(costs: Costs) -> dict[str, Any]:
-    names = ("seconds", "p99_us", "slowest_us", "lost", "server_cpu_us") if costs.unbroken else ()
+def _sustained_figures(costs: Costs) -> dict[str, Any]:
+    """Return the figures of sustained load, under their released prefix "unbroken"."""
+    if not costs.unbroken:
+        return {}
+    names = ("seconds", "p99_us", "slowest_us", "lost", "server_cpu_us")
     return {f"unbroken_{name}": getattr(costs.unbroken, name) for name in names}
