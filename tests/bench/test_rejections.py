@@ -27,7 +27,7 @@ def test_the_answer_begins_with_the_rejections_and_their_remedy(rates, budget_s,
         found = decide(summary, rate)
         assert (found.recommended, found.sustained_rate) == ((), None)
         assert budget.recommendation(summary, rate).startswith(f"{OPENING}Send messages")
-    assert ("tls" in dict(decide(summary)._evidence.to_check)) == (not loads)
+    assert ("tls" in dict(decide(summary)._evidence.to_sustain)) == (not loads)
     assert all(row["p99_us"] and not row["sustained_rate"] for row in export.rows(summary))
     assert coverage.fault(summary) is None
 

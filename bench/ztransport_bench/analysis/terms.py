@@ -3,30 +3,56 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
-CARRIED, SATURATED, NOT_MEASURED = "carried", "saturated", "not measured"  # or `OVERLOADED`
-CHEAPER, DEARER = "cheaper", "dearer"  # or a tie, or inconclusive
-MEETS, UNSURE, MISSES = "within", "inconclusive", "over"  # a rate and a budget
+# The state of a result. `OVERLOADED` is also a cause.
+CARRIED = "carried"
+SATURATED = "saturated"
+OVERLOADED = "overloaded"
+NOT_MEASURED = "not measured"
 
-# The causes, with the figures that each one has.
-FAILED, OVERLOADED = "messages failed", "overloaded"
-CRASHED, STALLED = "crashed", "the machine stalled"
+# The finding of a comparison, unless it is a tie or inconclusive.
+CHEAPER = "cheaper"
+DEARER = "dearer"
+
+# The status of a variant at one rate, against a budget.
+MEETS = "within"
+UNSURE = "inconclusive"
+MISSES = "over"
+
+# The causes for which a variant fails. A comment names the figures of a cause that has any.
+FAILED = "messages failed"
+CRASHED = "crashed"
 GENERATOR_BEHIND = "the load generator fell behind"
-REJECTS, SHEDS = "rejects", "sheds"  # a share of the requests
+REJECTS = "rejects"  # a share of the requests
+SHEDS = "sheds"  # a share of the requests
 MISSED = "unanswered, shed or late"  # a share of the requests
-P99, P99_UP_TO = "p99", "p99 up to"  # µs
-P99_SPAN = "p99 from"  # the two ends of an interval, in µs
+P99 = "p99"  # µs
 REACHED = "reached"  # a throughput, and its concurrency if more in flight might raise it
-FEW_SAMPLES, FEW_BLOCKS = "too few samples for p99", "too few blocks for p99"
-MOSTLY_KEPT_UP, DISTURBED = "most windows kept up", "other programs disturbed it"
-NO_RATE, LESS_CAPACITY = "no rate passed", "less capacity"
-MORE_CPU, EXPOSED = "more CPU time", "plaintext inner hop"
-UNCHECKED, NOT_OFFERED = "no sustained load", "rate not offered"
-RIVAL_UNSURE, CUT_SHORT = "a cheaper variant may fit", "sustained load too short"
 CAPACITY = "above its capacity"  # that rate
-BROKEN = (FAILED, CRASHED)  # No other rate or budget would help.
+NO_RATE = "no rate passed"
+BROKEN = (FAILED, CRASHED)
+"""The causes that no other rate or budget would mend."""
+
+# The causes for which a variant works, but loses to a better one.
+MORE_CPU = "more CPU time"
+EXPOSED = "plaintext inner hop"
+LESS_CAPACITY = "less capacity"
+OUTDONE = (MORE_CPU, EXPOSED, LESS_CAPACITY)
+
+# The causes for which a run cannot tell. Near their limit, `REACHED` and `CAPACITY` are such too.
+STALLED = "the machine stalled"
+DISTURBED = "other programs disturbed it"
+MOSTLY_KEPT_UP = "most windows kept up"
+P99_UP_TO = "p99 up to"  # µs
+P99_SPAN = "p99 from"  # the two ends of an interval, in µs
+FEW_SAMPLES = "too few samples for p99"
+FEW_BLOCKS = "too few blocks for p99"
+NOT_OFFERED = "rate not offered"
+NOT_SUSTAINED = "no sustained load"
+CUT_SHORT = "sustained load too short"
+RIVAL_UNSURE = "a cheaper variant may fit"
 BY_SIZE = "depends on the size"
-OUTDONE = (MORE_CPU, EXPOSED, LESS_CAPACITY)  # The variant works, but loses to a better one.
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,3 +64,11 @@ class Reason:
 
     cause: str
     figures: tuple[float, ...] = ()
+
+
+class Division(NamedTuple):
+    """Some variants, divided by whether they carry a load: they do, do not, or may."""
+
+    able: list[str]
+    failed: dict[str, Reason]
+    unsure: dict[str, Reason]
