@@ -1,0 +1,88 @@
+"""What the summary and the check's line say, word for word.
+
+After a change of wording, run this file with `--snapshot-update`, and read the diff.
+"""
+
+import pytest
+
+from tests.support import bench_budgets as budgets
+from tests.support import bench_choices as choices
+from tests.support.tree import ROOT
+from ztransport_bench import load
+from ztransport_bench.analysis import statistics
+from ztransport_bench.report import before_after, check_line
+
+STORED = ROOT / "tests/compat"
+RECORDS = sorted(path.parent for path in STORED.glob("stored-*/*/manifest.json"))
+SUSTAINED = budgets.unbroken(1_000)
+CRASH = {
+    "variant": "tls",
+    "cause": "broker ended with status 9",
+    "is_users": True,
+    "is_before": False,
+}
+TARGETS = [{"name": "plain"}, {"name": "tls"}]
+
+
+def said(summary, pair=None):
+    _, line = check_line.line_of(summary, pair)
+    return f"{before_after.answer_with(pair, summary)}\n{line}"
+
+
+def gate(*loads, rates=budgets.ONE_RATE, facts=None, **options):
+    summary = budgets.summary_of(rates, *loads, **options)
+    summary.manifest.update(facts or {})
+    return summary
+
+
+def only_with(variant, **changes):
+    return lambda window: window | changes if window["variant"] == variant else window
+
+
+def default_run():
+    return statistics.summarise(choices.run_of(others=choices.OTHERS, p99_budget_s=None))
+
+
+SYNTHETIC = {
+    "within the budget": lambda: gate(SUSTAINED),
+    "no sustained load": gate,
+    "pause under sustained load": lambda: gate(budgets.unbroken(1_000, 19)),
+    "pause on a busy machine": lambda: gate(
+        budgets.unbroken(1_000, 19), change=lambda window: window | budgets.DISTURBED
+    ),
+    "crash": lambda: gate(SUSTAINED, facts={"crashes": [CRASH]}),
+    "exception": lambda: gate(facts={"has_raised": True, "complete": False}),
+    "failed messages": lambda: gate(
+        SUSTAINED, change=only_with(budgets.NGINX, errors={"UNAVAILABLE": 1})
+    ),
+    "unanswered messages": lambda: gate(SUSTAINED | {"errors": {"DeadlineExceeded": 900}}),
+    "shed messages": lambda: gate(SUSTAINED | {"shed": 900, "rejected": 900}),
+    "rejections": lambda: gate(change=lambda window: window | {"rejected": window["count"]}),
+    "overloaded": lambda: gate(SUSTAINED, change=only_with(budgets.NGINX, seconds=0.5)),
+    "too few blocks": lambda: gate(change=lambda window: window | {"block": 0}),
+    "several rates": lambda: gate(budgets.unbroken(2_000), rates=budgets.LADDER),
+    "targets": lambda: gate(
+        budgets.unbroken(1_000, 19, "plain"), SUSTAINED, rates={1_000: (1, 1)}, targets=TARGETS
+    ),
+    "two choices": default_run,
+    "two choices with a budget": lambda: choices.summary_of(
+        choices.CPU_US, choices.sustained("tls")
+    ),
+    "proxy wins the first hop": lambda: choices.summary_of(choices.CPU_US | {choices.GATEWAY: 200}),
+    "no TLS in the gateway": lambda: choices.summary_of(choices.without(choices.GATEWAY)),
+    "only the first hop fits": lambda: choices.summary_of(
+        choices.CPU_US, choices.sustained(choices.NGINX), slow=choices.EVERY_HOP
+    ),
+}
+
+
+@pytest.mark.parametrize("path", RECORDS, ids=lambda path: f"{path.parent.name}/{path.name}")
+def test_a_stored_record_says(path, snapshot):
+    runs = load(path)
+    summary = runs.summary()
+    assert said(summary, before_after.result_of(runs.run, summary)) == snapshot
+
+
+@pytest.mark.parametrize("name", SYNTHETIC)
+def test_a_synthetic_run_says(name, snapshot):
+    assert said(SYNTHETIC[name]()) == snapshot
