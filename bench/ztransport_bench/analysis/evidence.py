@@ -38,7 +38,7 @@ class Evidence:
     """The reasons against advisory variants, which a decision's own mappings leave out."""
     shortfall: tuple[str, float] | None = None
     """If no variant carries the rate: the one that reached the most, and that throughput."""
-    checked: Sequence[str] = ()
+    needing_load: Sequence[str] = ()
     """The variants whose sustained load the answer needs."""
     to_sustain: Sequence[tuple[str, float]] = ()
     """The variants and rates that still lack that load, in the order to measure them."""

@@ -31,8 +31,8 @@ P99 = "p99"  # µs
 REACHED = "reached"  # a throughput, and its concurrency if more in flight might raise it
 CAPACITY = "above its capacity"  # that rate
 NO_RATE = "no rate passed"
+# No other rate or budget would mend these.
 BROKEN = (FAILED, CRASHED)
-"""The causes that no other rate or budget would mend."""
 
 # The causes for which a variant works, but loses to a better one.
 MORE_CPU = "more CPU time"
