@@ -40,7 +40,9 @@ def only_with(variant, **changes):
 
 
 def default_run():
-    return statistics.summarise(choices.run_of(others=choices.OTHERS, p99_budget_s=None))
+    return statistics.summarise(
+        choices.run_of(others=choices.OTHERS, p99_budget_s=None, profile="brief")
+    )
 
 
 SYNTHETIC = {

@@ -1,0 +1,132 @@
+"""Says whether a default run's advice holds beyond the small messages of its table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis import terms
+from ztransport_bench.analysis.decision import Decision
+from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.analysis.sweep import (
+    CLUSTER_DEEP,
+    CLUSTER_JSON,
+    CLUSTER_LARGE,
+    CLUSTER_PUBLISH,
+    CLUSTER_REPLICATED,
+    Sweep,
+    paired,
+)
+from ztransport_bench.report import cells, cpu_costs, recommendation_text, words
+
+_PHRASES = {
+    CLUSTER_DEEP: "with 1,024 in flight",
+    CLUSTER_JSON: "with a JSON handler",
+    CLUSTER_PUBLISH: "with publishing",
+    CLUSTER_REPLICATED: "with 3 brokers",
+    CLUSTER_LARGE: "with 64 KiB messages",
+}
+ALWAYS_NAMED = (CLUSTER_REPLICATED, CLUSTER_LARGE)
+"""The other workloads are named only if another variant wins in them."""
+
+
+def sentences(summary: Summary, decision: Decision) -> list[str]:
+    """Say where the advice also holds, where it does not, and which workload costs the most."""
+    sweep = decision._evidence.sweep
+    advised = recommendation_text.advised(decision)
+    choices = dict.fromkeys([advised, decision.first_hop])
+    chosen = [variants[0] for variants in choices if len(variants) == 1]
+    won = []
+    doubts = []
+    for workload, phrase in _PHRASES.items():
+        scenes = [scene for scene in summary.scenes if scene.workload == workload]
+        outcomes = []
+        for variant in chosen:
+            if outcome := _compare(sweep, scenes, variant):
+                outcomes.append(outcome)
+        defeats = [clause for _, clause in outcomes if clause]
+        if defeats:
+            doubts.append(f"{words.capitalised(phrase)}, {words.listed(defeats)}.")
+        elif workload in ALWAYS_NAMED and outcomes:
+            if all(wins for wins, _ in outcomes):
+                won.append(phrase)
+            else:
+                doubts.append(f"{words.capitalised(phrase)}, no variant clearly wins.")
+
+    texts = []
+    if won:
+        subject = "Both also win" if len(chosen) > 1 else "That also wins"
+        texts.append(f"{subject} {', and '.join(won)}.")
+    texts += doubts
+    if advised:
+        follows_large = not doubts and _PHRASES[CLUSTER_LARGE] in won
+        texts += _dearest(summary, sweep, advised[0], follows_large=follows_large)
+    return texts
+
+
+def _compare(sweep: Sweep, scenes: Sequence[Scene], chosen: str) -> tuple[bool, str] | None:
+    """Return whether a choice wins a workload, and a clause if it loses; None without a rival.
+
+    It wins if, under some load, it needs less CPU time than its rival or alone carries the rate,
+    and it loses if the rival does that under any load.
+    """
+    rival = cpu_costs.rival_of(sweep, chosen)
+    scenes = [scene for scene in scenes if rival and scene.of(chosen) and scene.of(rival)]
+    if not (rival and scenes):
+        return None
+    winners = [_winner(scene, chosen, rival) for scene in scenes]
+    if rival not in winners:
+        return chosen in winners, ""
+    clause = f"{cpu_costs.short_name(sweep, rival)} beats {cpu_costs.name(sweep, chosen)}"
+    if chosen in winners:
+        rate = scenes[winners.index(rival)].rate
+        clause += f" at {rate:,.0f}/s" if rate else " at full load"
+    return False, clause
+
+
+def _winner(scene: Scene, first: str, second: str) -> str | None:
+    """Return the better of two variants under one load; None if the run cannot tell."""
+    if scene.obstacle(first, second) == terms.NOT_MEASURED:
+        return None
+    sound = [variant for variant in (first, second) if _is_sound(scene, variant)]
+    if len(sound) < 2:
+        return sound[0] if sound else None
+    comparison = paired(scene, first, second, st.SERVER_CPU)
+    if comparison is None:
+        return None
+    return {terms.CHEAPER: first, terms.DEARER: second}.get(comparison.cost)
+
+
+def _is_sound(scene: Scene, variant: str) -> bool:
+    costs = scene.of(variant)
+    return costs is not None and not costs.failed and not scene.obstacle(variant)
+
+
+def _dearest(summary: Summary, sweep: Sweep, chosen: str, *, follows_large: bool) -> Iterator[str]:
+    """Name the workload in which the choice loses the most throughput, unless the table has it."""
+    closed = [scene for scene in summary.scenes if scene.load == "closed"]
+    closed = [scene for scene in closed if scene.workload in (sweep.workload, *_PHRASES)]
+    scene = max(closed, key=lambda scene: _throughput_loss(scene, chosen), default=None)
+    if scene is None or scene.workload in (sweep.workload, CLUSTER_DEEP):
+        return
+    loss = _throughput_loss(scene, chosen)
+    if not loss:
+        return
+    opening = words.capitalised(_PHRASES[scene.workload])
+    if follows_large and scene.workload == CLUSTER_LARGE:
+        opening = "But at that size"
+    text = (
+        f"{opening}, {cpu_costs.name(sweep, chosen)} loses {words.percent(loss)} of the throughput"
+    )
+    rival = cpu_costs.rival_of(sweep, chosen)
+    if rival and (rivals_loss := _throughput_loss(scene, rival)):
+        text += f", and {cpu_costs.short_name(sweep, rival)} {words.percent(rivals_loss)}"
+    yield f"{text}."
+
+
+def _throughput_loss(scene: Scene, variant: str) -> float:
+    """Return the share of plaintext's throughput that a variant loses; 0 if that may be noise."""
+    comparison = scene.between(variant, st.PLAIN, st.THROUGHPUT)
+    if comparison is None or not cells.is_significant(comparison):
+        return 0
+    return max(0, 1 - comparison.ratio.median)

@@ -1,0 +1,200 @@
+"""The summary's figures are those of the data, and it shows nothing that only chance produced."""
+
+import re
+
+import pytest
+
+from tests.support.bench_choices import CPU_US, ECHO, GATEWAY, MESH, NGINX, OTHERS, run_of
+from tests.support.tree import ROOT
+from ztransport_bench import load, results
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.sweep import main_sweep
+from ztransport_bench.report import answer, cells, page, summary_tables, verbose
+
+LARGE, REPLICATED = OTHERS
+RECORDS = sorted(path.parent for path in ROOT.glob("tests/compat/stored-*/*/manifest.json"))
+PUBLISHED = sorted(path.parent for path in ROOT.glob("bench/records/**/manifest.json"))
+CSV_COLUMNS = {
+    statistics.THROUGHPUT: "messages_per_second",
+    statistics.P50: "p50_us",
+    statistics.P90: "p90_us",
+    statistics.P99: "p99_us",
+    statistics.SERVER_CPU: "server_cpu_us_per_message",
+}
+DISTURBED = {"valid": False, "reasons": ["load: other programs took 45 % of the cores"]}
+
+
+def default_run(*changes, costs=CPU_US):
+    """A default run. Each change is a workload, a load, a variant and a function of its windows."""
+    run = run_of(costs, others=OTHERS, p99_budget_s=None, profile="brief")
+    run.manifest["scenario"]["titles"] = {LARGE: "cluster, 64 KiB echo", REPLICATED: "3 brokers"}
+    for *place, change in changes:
+        for window in run.windows:
+            if [window["workload"], window["load"], window["variant"]] == place:
+                window.update(change(window))
+    return run
+
+
+def text_of(run):
+    return str(answer.of(statistics.summarise(run)))
+
+
+def row_of(text, name):
+    (line,) = (line for line in text.splitlines() if line.strip().startswith(f"{name}  "))
+    return re.split(r"  +", line.strip())[1:]
+
+
+def flat(text):
+    return " ".join(text.split())
+
+
+def slower(factor):
+    def change(window):
+        cpu_us = {role: us and factor * us for role, us in window["cpu_us"].items()}
+        seconds = window["seconds"] * (1 if window["rate_asked"] else factor)
+        return {"cpu_us": cpu_us, "seconds": seconds}
+
+    return change
+
+
+def scattered(even, odd):
+    return lambda window: slower(odd if window["block"] % 2 else even)(window)
+
+
+def test_each_variant_has_its_throughput_latency_and_cpu_time():
+    text = text_of(default_run())
+    assert row_of(text, "plaintext") == ["10,000", "1.00 ms", "1.00 ms", "100 µs"]
+    assert row_of(text, "TLS in the processes")[::3] == ["8,000", "125 µs"]
+    assert row_of(text, "nginx mesh")[::3] == ["3,570", "280 µs"]
+    assert "It adds 25 % ±2 to the servers' CPU time, and the mesh 180 % ±4." in text
+
+
+def test_a_figure_within_noise_is_marked_and_the_legend_bounds_it():
+    text = text_of(default_run((ECHO, "closed", GATEWAY, scattered(0.7, 1.6))))
+    assert re.fullmatch(r"8,\d{3} ~", row_of(text, "TLS in the gateway")[0])
+    assert re.search(r"~ is within noise of plaintext, but may hide a cost of up to 4\d %", text)
+
+
+@pytest.mark.parametrize("blocks", [1, 6])
+def test_encryption_never_beats_plaintext_by_chance(blocks):
+    run = default_run((ECHO, "closed", GATEWAY, scattered(0.5, 1.3)))
+    run.windows[:] = [window for window in run.windows if window["block"] < blocks]
+    assert row_of(text_of(run), "TLS in the gateway")[0] == "~"
+
+
+def test_a_significant_lead_over_plaintext_is_shown():
+    text = text_of(default_run((ECHO, "closed", GATEWAY, slower(0.5))))
+    assert row_of(text, "TLS in the gateway")[0] == "18,200"
+
+
+def test_mutual_tls_has_a_row_only_if_it_differs_from_tls():
+    assert "Mutual TLS is within noise of TLS." in flat(text_of(default_run()))
+    text = text_of(default_run(costs=CPU_US | {"mtls": 160}))
+    assert row_of(text, "mutual TLS")[-1] == "160 µs"
+    assert "Mutual TLS is" not in flat(text)
+
+
+def test_an_overloaded_variant_has_that_word_in_place_of_its_latency():
+    text = text_of(default_run((ECHO, "open", MESH, lambda _: {"errors": {"Unsent": 50}})))
+    assert row_of(text, "nginx mesh")[:2] == ["3,570", "overloaded"]
+    assert "Overloaded at 1,000/s: nginx mesh." in text
+
+
+def test_the_advice_for_other_workloads_names_the_dearest_one():
+    changes = ((LARGE, "closed", variant, slower(2)) for variant in ("tls", MESH))
+    assert (
+        "Both also win with 3 brokers, and with 64 KiB messages. But at that size, TLS in the "
+        "processes loses 60 % of the throughput, and the mesh 82 %."
+    ) in flat(text_of(default_run(*changes)))
+
+
+@pytest.mark.parametrize(
+    ("loads", "variant", "upset"),
+    [
+        (["open", "closed"], "tls", "the mesh beats TLS in the processes."),
+        (["closed"], "tls", "the mesh beats TLS in the processes at full load."),
+        (["open", "closed"], GATEWAY, "nginx beats TLS in the gateway."),
+    ],
+)
+def test_the_advice_says_where_another_variant_wins(loads, variant, upset):
+    text = flat(text_of(default_run(*((LARGE, load, variant, slower(3)) for load in loads))))
+    assert f"Both also win with 3 brokers. With 64 KiB messages, {upset}" in text
+
+
+def test_the_advice_claims_no_win_that_noise_leaves_open():
+    changes = ((REPLICATED, load, GATEWAY, scattered(1, 2.4)) for load in ("open", "closed"))
+    text = flat(text_of(default_run(*changes)))
+    assert "Both also win with 64 KiB messages. With 3 brokers, no variant clearly wins." in text
+
+
+@pytest.mark.parametrize(
+    ("place", "facts", "warning"),
+    [
+        ((LARGE, "closed", "tls"), {"errors": {"ConnectionLost": 3}}, "Failed at 64 in flight for"),
+        ((LARGE, "open", NGINX), {"errors": {"Unsent": 3}}, "Unfinished at 400/s for 64 KiB: 18"),
+        ((ECHO, "closed", "tls"), {"rejected": 100}, "Rejected at 64 in flight: 600 (6.2 %) with"),
+        (
+            (REPLICATED, "open", MESH),
+            {"server_busy_share": 0.99},
+            "at 1,000/s for 3 brokers: nginx",
+        ),
+        (
+            (LARGE, "closed", "plain"),
+            {"client_busy_share": 0.99, "server_busy_share": 0.3, "cpu_us": {"generator": 100}},
+            "Limited by the load generator, not the server, at 64 in flight for 64 KiB: plaintext.",
+        ),
+    ],
+)
+def test_trouble_is_reported_also_outside_the_table(place, facts, warning):
+    text = flat(text_of(default_run((*place, lambda _: facts))))
+    assert warning in text
+    assert ("No request failed" in text) == ("errors" not in facts and "rejected" not in facts)
+
+
+def test_a_busy_default_run_that_ended_early_fits_one_screen():
+    run = default_run((ECHO, "closed", GATEWAY, scattered(0.7, 1.6)), costs=CPU_US | {"mtls": 160})
+    run.manifest["scenario"]["blocks_asked"] = 12
+    run.windows[:] = [window | DISTURBED for window in run.windows]
+    lines = text_of(run).splitlines()
+    assert any(line.startswith("Rough: the machine was busy") for line in lines)
+    assert any(line.startswith("The time limit ended the run") for line in lines)
+    assert len(lines) + 1 <= 26
+    assert max(map(len, lines)) <= 80
+
+
+def test_the_added_microseconds_of_each_workload_are_on_the_page_and_in_verbose():
+    run = default_run()
+    summary = statistics.summarise(run)
+    for text in (verbose.details(summary), page.render(run, summary)):
+        assert text.count("+180 ±") >= len(summary.scenes)
+
+
+@pytest.mark.parametrize(
+    "path",
+    [*RECORDS, *(pytest.param(path, marks=pytest.mark.slow) for path in PUBLISHED)],
+    ids=lambda path: f"{path.parent.name}/{path.name}",
+)
+def test_no_cell_of_a_stored_record_contradicts_the_csv_file_or_the_advice(path):
+    runs = load(path)
+    summary = runs.summary()
+    rows = {(row["workload"], row["offered_rate"], row["variant"]): row for row in results(runs)}
+    sweep = main_sweep(summary)
+    for scene, metric, _ in summary_tables.columns_of(
+        sweep, [sweep.closed] if sweep.closed else []
+    ):
+        for costs in scene.costs:
+            cell = cells.cell_of(scene, costs.variant, metric)
+            if cell.figure:
+                unit = cells.unit_of([cell], metric)
+                shown = float(cells.text(cell, unit).split()[0].replace(",", ""))
+                stored = rows[scene.workload, scene.rate, costs.variant][CSV_COLUMNS[metric]]
+                assert shown * (1e3 if unit == "ms" else 1) == pytest.approx(stored, rel=0.01)
+
+    found = answer.of(summary)
+    advice = re.search(r"It adds (\d+) % ±", found.recommendation)
+    if advice and not summary.scenario.sizes:
+        chosen, plain = (
+            cells.cell_of(sweep.stated, variant, statistics.SERVER_CPU).figure
+            for variant in (found.decision.recommended[0], "plain")
+        )
+        assert 100 * (chosen / plain - 1) == pytest.approx(int(advice[1]), abs=1)
