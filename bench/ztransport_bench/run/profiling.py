@@ -1,4 +1,7 @@
-"""Profiles both sides of a finished run with `--before`, to find out where the time went."""
+"""Profiles both sides of a finished run with `--before`, to find out where the time went.
+
+New servers are profiled after all measurements, so that the profiler changes no figure.
+"""
 
 from __future__ import annotations
 
