@@ -272,7 +272,7 @@ def test_a_users_project_can_benchmark_its_own_handler_with_the_pytest_marker(tm
     )
     done = run_pytest(tmp_path, "test_own.py", "--benchmark=short.toml", "--import-mode=importlib")
     assert "1 passed" in done.stdout, done.stdout
-    assert "at 1,000 messages/s" in done.stdout
+    assert "latency at 1,000/s" in done.stdout
 
 
 @pytest.mark.slow

@@ -118,9 +118,7 @@ def test_the_capacity_option_saturates_zt1_servers_and_errors_name_a_wrong_clust
         with pytest.raises(BenchError, match=r"^target a .*orders ended with NoHandler"):
             ztransport_bench.measure(target=urls, method="orders", rate=100)
     assert set(runs["load"]) == {"closed"}
-    assert re.search(
-        r"\nwith [\d,]+ in flight +messages/s +vs a ", str(ztransport_bench.answer(runs))
-    )
+    assert re.search(r"\d in flight\na +[\d,]+\nb +[\d,]+\n", str(ztransport_bench.answer(runs)))
     assert "Against a, b is inconclusive in throughput" in str(ztransport_bench.answer(runs))
 
 

@@ -107,9 +107,7 @@ def tail_notes(sweep: Sweep) -> Iterator[str]:
             p99 = words.duration(costs.unbroken.p99_us)
             figures.append(f"{p99} with {words.way(costs.variant)}")
     if figures:
-        yield "These short windows can hide pauses."
-    if len(figures) > 1:  # The advice describes only one sustained load.
-        yield f"Sustained p99: {'; '.join(figures)}."
+        yield f"These short windows can hide pauses. Sustained p99: {'; '.join(figures)}."
 
 
 def _highest_p99(rows: Sequence[Costs]) -> Iterator[str]:
