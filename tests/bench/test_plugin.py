@@ -29,6 +29,8 @@ CELLS = CELLS_WITHOUT_PROXY + 2 * any(
     for name, tool in proxies.found()[0].items()
 )
 TESTS = CELLS + 2
+COST_TESTS = ROOT / "bench/test_costs.py"
+CODEC_TESTS = ["test_encode", "test_seal", "test_open", "test_decode"]
 BLOCKS = 6
 INVALID, REASON = "ZTRANSPORT_TEST_INVALID", "ZTRANSPORT_TEST_REASON"
 FAKE = f"""
@@ -83,7 +85,7 @@ def run_pytest(
 def test_without_the_benchmark_flag_the_benchmark_tests_are_collected_and_skipped(
     plugins: tuple[str, ...], tmp_path: Path
 ) -> None:
-    done = run_pytest(tmp_path, ROOT / "bench", plugins=plugins)
+    done = run_pytest(tmp_path, COST_TESTS, plugins=plugins)
     assert done.returncode == 0, done.stdout
     assert f"{CELLS_WITHOUT_PROXY + 2} skipped" in done.stdout
     assert "measures for minutes: give --benchmark or --benchmark=PROFILE" in done.stdout
@@ -115,7 +117,7 @@ def test_without_pytest_benchmark_the_plugin_prints_the_summary_and_fills_junit_
 @pytest.mark.slow
 def test_pytest_benchmark_can_save_and_compare_the_plugins_results(tmp_path: Path) -> None:
     both = (KNOWN, OURS, THEIRS)
-    arguments = (ROOT / "bench", "--benchmark=quick", "--benchmark-storage=kept")
+    arguments = (COST_TESTS, "--benchmark=quick", "--benchmark-storage=kept")
     first = run_pytest(tmp_path, *arguments, "--benchmark-save=a", plugins=both)
     assert first.returncode == 0, first.stdout + first.stderr
     saved = json.loads(next((tmp_path / "kept").rglob("*_a.json")).read_text())
@@ -142,6 +144,18 @@ def test_pytest_benchmark_can_save_and_compare_the_plugins_results(tmp_path: Pat
 
 
 @pytest.mark.slow
+def test_the_gossip_codec_is_timed_alongside_the_variants_and_their_summary(tmp_path):
+    words = "--benchmark", "--benchmark-json=found.json", "-k", "cluster-echo-tls or gossip"
+    done = run_pytest(tmp_path, ROOT / "bench", *words, "-Werror", plugins=(KNOWN, OURS, THEIRS))
+    assert done.returncode == 0, done.stdout
+    assert "what encryption costs" in done.stdout
+    variant, *codec = json.loads((tmp_path / "found.json").read_text())["benchmarks"]
+    assert variant["group"] == "cluster-echo"
+    assert [one["name"] for one in codec] == CODEC_TESTS
+    assert all(f"benchmark '{one['group']}': 4 tests" in done.stdout for one in codec)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("has_pygal", [True, False])
 def test_a_histogram_is_drawn_or_refused_before_measuring(tmp_path, has_pygal):
     (tmp_path / "no_pygal.py").write_text("import sys\nsys.modules['pygal'] = None\n")
@@ -161,7 +175,7 @@ def run_with_invalid_variant(
     """
     monkeypatch.setenv(INVALID, "mtls")
     monkeypatch.setenv(REASON, reason)
-    arguments = (ROOT / "bench", "--benchmark", "--benchmark-json=found.json", "-W", "error")
+    arguments = (COST_TESTS, "--benchmark", "--benchmark-json=found.json", "-W", "error")
     done = run_pytest(folder, *arguments, plugins=(KNOWN, OURS, THEIRS))
     return done, json.loads((folder / "found.json").read_text())["benchmarks"]
 
@@ -234,8 +248,8 @@ def test_pytest_benchmark_at_the_repository_root_selects_only_the_benchmark_test
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--benchmark"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     selected = [line for line in done.stdout.splitlines() if "::" in line]
-    assert len(selected) == TESTS, done.stdout
-    assert all(line.startswith("bench/test_costs.py") for line in selected)
+    assert all(line.startswith("bench/test_costs.py") for line in selected[:TESTS]), done.stdout
+    assert selected[TESTS:] == [f"bench/test_gossip.py::{name}" for name in CODEC_TESTS]
 
 
 @pytest.mark.parametrize("path", ["test_own.py", "test_own.py::test_own", "own"])
