@@ -40,9 +40,9 @@ def only_with(variant, **changes):
 
 
 def default_run():
-    return statistics.summarise(
-        choices.run_of(others=choices.OTHERS, p99_budget_s=None, profile="brief")
-    )
+    run = choices.run_of(others=choices.OTHERS, p99_budget_s=None)
+    run.manifest["scenario"]["shown"] = [choices.ECHO]
+    return statistics.summarise(run)
 
 
 SYNTHETIC = {

@@ -26,7 +26,8 @@ DISTURBED = {"valid": False, "reasons": ["load: other programs took 45 % of the 
 
 def default_run(*changes, costs=CPU_US):
     """A default run. Each change is a workload, a load, a variant and a function of its windows."""
-    run = run_of(costs, others=OTHERS, p99_budget_s=None, profile="brief")
+    run = run_of(costs, others=OTHERS, p99_budget_s=None)
+    run.manifest["scenario"]["shown"] = [ECHO, LARGE]
     run.manifest["scenario"]["titles"] = {LARGE: "cluster, 64 KiB echo", REPLICATED: "3 brokers"}
     for *place, change in changes:
         for window in run.windows:
