@@ -245,6 +245,11 @@ impl Settings {
         }
     }
 
+    /// The time for which a helper waits for the target's ack before it sends a negative ack.
+    pub(crate) fn nack_wait_ms(&self) -> u64 {
+        u64::from(self.probe_timeout_ms_max) * 8 / 10
+    }
+
     /// The number of datagrams in which a member sends one rumour, in a cluster of `count`.
     #[must_use]
     pub fn sends_max(&self, urgent: bool, count: u32) -> u16 {

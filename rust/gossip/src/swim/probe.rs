@@ -2,7 +2,8 @@
 //!
 //! In each protocol period the member pings the next target of a shuffled round-robin. Without a
 //! timely ack it probes indirectly through a few helpers, and over the transport's connection. A
-//! target that has not acknowledged by the end of the period is suspected.
+//! target that has not acknowledged by the end of the period is suspected. The period is extended
+//! if the helpers' replies could not arrive within it.
 
 use crate::limits::Settings;
 use crate::member::REACH_STREAM;
@@ -97,13 +98,13 @@ impl Prober {
 }
 
 impl Node {
-    /// Runs the probe timer. At the end of a protocol period, it concludes the current probe and
-    /// starts the next. Within the period, it starts indirect probes if the direct one has timed
-    /// out.
+    /// Runs the probe timer. It starts indirect probes if the direct one has timed out. At the end
+    /// of a protocol period, it concludes the current probe and starts the next.
     pub(super) fn tick_probe(&mut self, now: Time) {
         if self.leaving {
             self.prober.current = None;
         }
+        self.probe_indirectly(now);
         if self.prober.next <= now {
             self.end_probe(now);
             let interval = u64::from(self.settings.probe_interval_ms) * 1_000_000;
@@ -111,8 +112,6 @@ impl Node {
             self.tick_rotation(now);
             self.begin_probe(now);
             self.tick_reachability();
-        } else {
-            self.probe_indirectly(now);
         }
     }
 
@@ -187,6 +186,7 @@ impl Node {
         };
         probe.indirect_at = None;
         let (slot, sid, seq) = (probe.slot, probe.sid, probe.seq);
+        self.allow_time_for_helpers(now);
         let helpers = self.pick_present(self.settings.helpers, Some(slot));
         if let Some(probe) = self.prober.current.as_mut() {
             probe.helpers = helpers.len() as u32;
@@ -200,6 +200,18 @@ impl Node {
         if self.settings.stream_probes && self.table.get(slot).is_some_and(both) {
             self.send_by(Via::Stream, To::Member(slot, sid), Content::Ping(seq));
         }
+    }
+
+    /// Extends the period until the helpers' negative acks are due: after their own wait and one
+    /// round trip, for which the probe timeout is the bound.
+    ///
+    /// Otherwise a short period or a long link makes every helper seem silent. The member then
+    /// counts itself as slow, its accusations confirm nothing, and a crash is noticed only after
+    /// the maximum suspicion timeout.
+    fn allow_time_for_helpers(&mut self, now: Time) {
+        let nacks_sent = now.after_millis(self.settings.nack_wait_ms());
+        let nacks_due = nacks_sent.after_nanos(self.prober.timeout(&self.settings));
+        self.prober.next = self.prober.next.max(nacks_due);
     }
 
     /// Fails a probe that is still unacknowledged at the end of its period, and suspects the

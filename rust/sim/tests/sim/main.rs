@@ -2,6 +2,7 @@
 //! replays it.
 
 mod clusters;
+mod detection;
 mod leaving;
 mod partitions;
 mod random_faults;

@@ -78,7 +78,7 @@ fn the_printed_replay_command_reproduces_the_same_datagram_deliveries() {
 /// The expected hash of all datagram deliveries in one small simulation. Any change to the
 /// protocol's behaviour changes it. `make compare NAME=sim` compares the hash between optimised and unoptimised
 /// builds.
-const TRACE: &str = "1ca14ea369fa6214";
+const TRACE: &str = "daff037fcd8eb556";
 
 #[test]
 fn a_simulation_with_a_fixed_seed_delivers_the_same_datagrams_in_every_build() {
