@@ -4,6 +4,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
 
 import ztransport as zt
 from tests.support.members import join, member, names, open_node, warnings
@@ -103,8 +104,66 @@ async def test_g_35_a_draining_member_gives_up_its_name_and_keeps_its_groups(tra
             member("gate", ada.node.address, transport=transport) as new,
         ):
             generation = new.own.generation
-            async for _ in old.events():
-                pass
+            await until(lambda: old._is_replaced)
             await until(lambda: ada.members[-1].generation == generation)
             assert new.own.generation == generation
             assert await group.request("job", b"") == b"done"
+
+
+@asynccontextmanager
+async def replaced(old, seed):
+    """Let a draining member give up its name, and yield an event for the end of its `events`."""
+
+    async def follow():
+        async for _ in old.events():
+            pass
+        ended.set()
+
+    ended = trio.Event()
+    async with trio.open_nursery() as tasks, member("gate", seed.node.address, transport="tcp"):
+        tasks.start_soon(follow)
+        while not old._is_replaced:
+            old.update_properties({"state": "draining"})
+            await trio.sleep(0.01)
+        yield ended
+
+
+async def test_g_35_a_replaced_member_ends_only_when_its_drain_has_finished():
+    async def drain(task_status):
+        async with draining(old.node):
+            task_status.started()
+            await released.wait()
+
+    released = trio.Event()
+    async with pair("gossip") as (ada, old), trio.open_nursery() as tasks:
+        await tasks.start(drain)
+        async with replaced(old, ada) as ended:
+            await trio.testing.wait_all_tasks_blocked()
+            old.update_properties({"load": "1"})
+            assert not ended.is_set()
+            released.set()
+            await ended.wait()
+        with pytest.raises(zt.Closed):
+            old.update_properties({})
+
+
+@pytest.mark.parametrize("end", ["timeout", "leave", "close"])
+async def test_g_35_a_replaced_member_ends_without_an_error_before_a_stuck_handler(end):
+    async def stuck(_):
+        begun.set()
+        with trio.CancelScope(shield=True):
+            await released.wait()
+
+    begun, released = trio.Event(), trio.Event()
+    async with pair("gossip") as (ada, old):
+        old.node.handle("stuck", stuck)
+        await (await ada.node.connect(old.node.address)).send("stuck", b"")
+        await begun.wait()
+        assert not await old.node.drain(0, cancel=False)
+        ends = {"timeout": lambda: old.node.drain(0), "leave": old.leave, "close": old.node.aclose}
+        try:
+            async with replaced(old, ada) as ended:
+                await ends[end]()
+                await ended.wait()
+        finally:
+            released.set()

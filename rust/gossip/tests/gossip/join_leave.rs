@@ -265,7 +265,7 @@ fn g_35_a_draining_member_departs_silently_for_its_replacement() {
     (replacement.join(cluster.now, &[address(2), address(1)])).unwrap();
     cluster.nodes.push(replacement);
     cluster.run(10_000);
-    assert!(cluster.nodes[1].is_departed());
+    assert!(cluster.nodes[1].is_departed() && cluster.nodes[1].is_replaced());
     let mut events = std::iter::from_fn(|| cluster.nodes[1].poll_event());
     assert!(events.all(|event| event.kind != EventKind::NameLost));
     assert_eq!(cluster.nodes[2].sid(), sid);

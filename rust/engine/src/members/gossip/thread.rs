@@ -232,14 +232,17 @@ impl GossipLoop {
         let mut to_loop = shared.to_loop();
         let mut should_notify = wake_loop || resolve || !streams.is_empty();
         push_streams(&mut to_loop, streams);
-        let had_ended = to_loop.end.is_some();
+        let previous_end = to_loop.end;
         let changed = self.push_changes(&mut to_loop);
-        if self.driver.node.is_departed() && to_loop.end.is_none() {
-            to_loop.end = Some(End::Left);
+        if self.driver.node.is_departed() && matches!(to_loop.end, None | Some(End::Replaced)) {
+            to_loop.end = match self.driver.node.is_replaced() {
+                true => Some(End::Replaced),
+                false => Some(End::Left),
+            };
         }
         // Notify when the membership has just ended, for any reason: no later event would wake the
         // loop.
-        should_notify |= to_loop.end.is_some() && !had_ended;
+        should_notify |= to_loop.end != previous_end;
         let has_joined = self.driver.node.is_joined() && !to_loop.held && !to_loop.joined;
         to_loop.joined |= has_joined;
         let mut has_changed = changed || has_joined || converged != self.converged;
