@@ -8,9 +8,11 @@ import trio
 import ztransport as zt
 from tests.support import roles
 from tests.support.addresses import own_loopback
-from tests.support.waiting import until
-from ztransport.broker import open_broker
+from tests.support.waiting import HANG_SECONDS, until
+from ztransport._broker.lanes import wire
+from ztransport.broker import Broker, open_broker
 from ztransport.pubsub import publish
+from ztransport.topics import Topics
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +20,7 @@ SETTINGS = {"cluster": roles.CLUSTER, "node_id": "broker", "tls": None}
 
 
 @asynccontextmanager
-async def draining():
+async def draining(*, is_announced=False):
     """Yield a gateway whose broker has sent GOAWAY, a client, and a function to end the drain."""
     replies = []
     async with (
@@ -36,6 +38,9 @@ async def draining():
         await publish(peer, "orders", b"")
         tasks.start_soon(lambda: peer.request("hold", b"", timeout=None))
         await until(lambda: replies)
+        if is_announced:
+            await until(lambda: broker._layouts._layouts)
+            await broker._layouts.announce_stop(HANG_SECONDS)
         broker.node._drain()
         await until(lambda: gateway.brokers.peers[0].statistics().redials)
         try:
@@ -50,6 +55,35 @@ async def test_a_request_that_is_never_forwarded_fails_as_retry_safe(subject):
         with pytest.raises(zt.ConnectionLost, match="broker is unreachable") as caught:
             await peer.request(subject, b"", metadata={"topic": b"orders"}, timeout=4)
     assert caught.value.retry_safe
+
+
+async def test_a_reopened_lane_keeps_no_message_at_the_gateway_after_the_brokers_goaway():
+    async with draining(is_announced=True) as (_, peer, _):
+        await (opening := peer._request(wire.OPEN, wire.NUMBER.pack(0), None, None))
+        subject = wire.subject(*wire.LAYOUT.unpack(opening.unwrap()), 0)
+        with pytest.raises(zt.ShuttingDown, match="is stopping"):
+            await peer._request(subject, b"", 4.0, {"topic": b"orders"})
+
+
+async def test_a_brokers_connection_counts_as_ending_from_its_goaway_until_it_is_replaced():
+    async with draining() as (gateway, _, finish):
+        onward = gateway.brokers.peers[0]
+        assert onward._is_ending
+        finish()
+        await until(lambda: onward.is_away)
+        assert onward._is_ending
+
+
+async def test_a_node_that_serves_again_after_its_brokers_drain_gets_messages():
+    async with (
+        roles.broker() as broker,
+        roles.gateway(broker.node.address) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        await until(lambda: broker._layouts._layouts)
+        await broker.drain(HANG_SECONDS)
+        Broker(broker.node, Topics(), None)
+        assert [await publish(peer, "orders", b"") for _ in range(3)] == [0, 1, 2]
 
 
 async def test_the_next_broker_serves_a_request_that_has_waited_for_it():
