@@ -128,6 +128,12 @@ ROWS = {
     "another key": Row(
         "issue; mv leaf.key own.key; ec leaf P-256", "is not the key of", "", "mv own.key leaf.key"
     ),
+    "root first": Row(
+        "issue; cat root.pem issuer.pem leaf.pem > chain",
+        "but of certificate 3",
+        "put the leaf first",
+        "cat leaf.pem issuer.pem root.pem > chain",
+    ),
     # The keys of CAs.
     **{
         f"{name} {owner}": new_key(owner, make.format(owner), cause)
@@ -274,6 +280,36 @@ async def test_a_weak_ca_above_a_trusted_one_is_neither_refused_nor_warned_of(tm
     shell(FUNCTIONS + "rsa root 1024; issue; cat root.pem >> chain; cp issuer.pem trust", tmp_path)
     await connect(tmp_path)
     assert "unfit CA" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("make", "trusted"),
+    [
+        ("rsa root 2048 -pkeyopt rsa_keygen_pubexp:3", "root"),
+        ("rsa root 1024", "issuer"),
+        ("ROOT=", "issuer"),
+    ],
+    ids=["exponent 3", "short key above the trusted CA", "version 1 above the trusted CA"],
+)
+async def test_check_passes_a_working_chain_that_ends_with_a_weak_root(make, trusted, tmp_path):
+    shell(FUNCTIONS + f"{make}; issue; cat root.pem >> chain; cp {trusted}.pem trust", tmp_path)
+    await connect(tmp_path)
+    assert not has_errors(findings(tmp_path))
+
+
+def test_check_fails_a_chain_that_ends_with_a_trusted_root_whose_key_is_unusable(tmp_path):
+    shell(FUNCTIONS + "rsa root 1024; issue; cat root.pem >> chain", tmp_path)
+    errors = [one.problem for one in findings(tmp_path) if one.severity == "error"]
+    assert "1024 bits, fewer than 2048" in " ".join(errors)
+
+
+@pytest.mark.parametrize("order", ["root issuer leaf", "issuer leaf", "issuer root leaf"])
+def test_check_blames_only_the_order_of_a_chain_that_begins_with_a_ca(order, tmp_path):
+    shell(FUNCTIONS + f"issue; for one in {order}; do cat $one.pem; done > chain", tmp_path)
+    found = check([str(tmp_path / "chain"), str(tmp_path / "leaf.key")], Choices())
+    remedies = [one.remedy for one in found if one.severity != "info"]
+    assert len(remedies) == 2
+    assert all(remedy.startswith("put the leaf first") for remedy in remedies)
 
 
 async def test_a_name_with_a_final_dot_is_named_as_the_cause_of_a_mismatch(tmp_path):

@@ -10,7 +10,8 @@ const NEW_KEY: &str = "make a new key, such as ECDSA P-256, and issue a certific
 pub(crate) const OTHER_CA: &str =
     "get a certificate from another CA, or have this CA's certificate corrected";
 pub(crate) const OTHER_CA_KEY: &str = "get a certificate from a CA with an RSA key of 2048 bits or \
-     more, an ECDSA key on the named curve P-256, P-384 or P-521, or an Ed25519 key";
+     more and the exponent 65537, an ECDSA key on the named curve P-256, P-384 or P-521, or an \
+     Ed25519 key";
 pub(crate) const SIGN_AGAIN: &str = "have it signed again with SHA-256, SHA-384 or SHA-512, and for \
      RSA-PSS with -sigopt rsa_pss_saltlen:digest";
 

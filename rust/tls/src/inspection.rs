@@ -11,6 +11,11 @@ use crate::defect::Defect;
 use crate::purpose::Purpose;
 use crate::{profile, unreadable};
 
+/// The remedy for a certificate behind the first that is no CA. Most often it is a leaf, which must
+/// not be made a CA.
+const MISPLACED: &str = "put the leaf first and only its issuers after it, or get a certificate \
+     from another CA if this one is an issuer";
+
 /// One defect of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -28,19 +33,25 @@ pub struct Finding {
 /// no signature, and needs no trust store.
 pub fn inspect(der: &[u8], is_leaf: bool, profile: Profile, now: u64) -> Vec<Finding> {
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-    let defects = match Certificate::parse(der) {
+    let certificate = Certificate::parse(der);
+    let defects = match &certificate {
         None => vec![unreadable::defect(der).unwrap_or(Defect::Malformed)],
-        Some(leaf) if is_leaf => of_leaf(&leaf, now),
-        Some(issuer) => of_issuer(&issuer, now),
+        Some(leaf) if is_leaf => of_leaf(leaf, now),
+        Some(issuer) => of_issuer(issuer, now),
     };
+    let is_root = certificate.is_some_and(|one| one.is_self_issued());
+    // Peers use their own copy of a root, or trust a CA below it. So only verifying the chain
+    // against their trust shows whether a root's weakness matters.
+    let is_checked = |defect: &Defect| is_leaf || (!is_root && is_weakness(defect));
     let finding = |defect: &Defect| Finding {
         cause: defect.name(),
         detail: defect.to_string(),
-        remedy: match is_leaf {
-            true => defect.remedy(),
-            false => defect.remedy_for_ca(),
+        remedy: match defect {
+            _ if is_leaf => defect.remedy(),
+            Defect::IssuerIsNoCa => MISPLACED,
+            _ => defect.remedy_for_ca(),
         },
-        is_refused: profile::refuses(profile, defect) && (is_leaf || is_weakness(defect)),
+        is_refused: profile::refuses(profile, defect) && is_checked(defect),
     };
     defects.iter().map(finding).collect()
 }

@@ -135,7 +135,7 @@ fn load_one(sources: &ChainSources<'_>, options: &Options) -> Result<Option<Cred
         &mut warnings,
     )?;
     let leaf = parsed(&chain[0], &name)?;
-    let signing = signing_key(&key, &content, &leaf, &name)?;
+    let signing = signing_key(&key, &content, &leaf, &chain, &name)?;
     check_chain(&chain, &name, options, &mut warnings)?;
     if options.profile == Profile::Grpcio {
         let fault = profile::check_own(options.profile, &leaf, &sources.purposes[..1]).err();
@@ -215,11 +215,12 @@ fn signing_key(
     key: &PrivateKey,
     content: &Content,
     leaf: &Certificate,
+    chain: &[CertificateDer<'_>],
     chain_name: &str,
 ) -> Result<Arc<dyn SigningKey>, Error> {
     let reason = match any_supported_type(&key.der()) {
         Ok(signing) if signing.public_key() == Some(leaf.key_der()) => return Ok(signing),
-        Ok(_) => format!("is not the key of the first certificate in {chain_name}"),
+        Ok(signing) => mismatch(&*signing, chain, chain_name),
         Err(_) => key.refusal().to_owned(),
     };
     // Keys are compared by their encoding, so one in another form differs even from itself.
@@ -227,6 +228,22 @@ fn signing_key(
         Some(form) => Error::configuration(chain_name, form),
         None => content.error(reason),
     })
+}
+
+/// The cause and the remedy for a key that is not that of the chain's first certificate.
+fn mismatch(key: &dyn SigningKey, chain: &[CertificateDer<'_>], chain_name: &str) -> String {
+    let has_key = |der: &CertificateDer<'_>| {
+        Certificate::parse(der).is_some_and(|one| key.public_key() == Some(one.key_der()))
+    };
+    let cause = format!("is not the key of the first certificate in {chain_name}");
+    match chain.iter().position(has_key) {
+        Some(index) => format!(
+            "{cause}, but of certificate {}; put the leaf first and its issuers after it, and \
+             use the leaf's key",
+            index + 1
+        ),
+        None => format!("{cause}; use the key and the chain that belong together"),
+    }
 }
 
 fn unsupported_form(leaf: &Certificate) -> Option<&'static str> {

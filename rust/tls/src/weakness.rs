@@ -96,10 +96,14 @@ fn of_rsa(der: &[u8]) -> Option<String> {
     };
     let first = modulus.first().copied().unwrap_or_default();
     let bits = modulus.len() * 8 - first.leading_zeros() as usize;
-    if !(RSA_BITS_MIN..=RSA_BITS_MAX).contains(&bits) || !bits.is_multiple_of(8) {
-        return Some(format!(
-            "its RSA key has {bits} bits, not a multiple of 8 from {RSA_BITS_MIN} to {RSA_BITS_MAX}"
-        ));
+    let size_defect = match bits {
+        ..RSA_BITS_MIN => Some(format!("fewer than {RSA_BITS_MIN}")),
+        _ if bits > RSA_BITS_MAX => Some(format!("more than {RSA_BITS_MAX}")),
+        _ if !bits.is_multiple_of(8) => Some("which is not a multiple of 8".to_owned()),
+        _ => None,
+    };
+    if let Some(defect) = size_defect {
+        return Some(format!("its RSA key has {bits} bits, {defect}"));
     }
     let is_small = (exponent.len(), exponent) < (RSA_EXPONENT_MIN.len(), RSA_EXPONENT_MIN);
     is_small.then(|| "its RSA exponent is below 65537".to_owned())
@@ -166,6 +170,18 @@ mod tests {
         }
         assert_eq!(rsa(2048, &[1, 0, 3]), None);
         assert!(of_key(&key(RSA, None, b"junk")).is_some());
+    }
+
+    #[test]
+    fn a_refused_rsa_key_size_is_described_by_the_one_rule_that_it_breaks() {
+        for (bits, rule) in [
+            (1024, "fewer than 2048"),
+            (2052, "which is not a multiple of 8"),
+            (8200, "more than 8192"),
+        ] {
+            let expected = format!("its RSA key has {bits} bits, {rule}");
+            assert_eq!(rsa(bits, &[1, 0, 1]), Some(expected));
+        }
     }
 
     #[test]
