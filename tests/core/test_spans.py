@@ -1,16 +1,20 @@
-"""Every traced call has one span that ends, with the right status and parent.
+"""Every traced call has one span that ends, with the right status, attributes and parent.
+
+Tracing keeps nothing of a call that has ended.
 
 The table's rows are the kinds of call and their ways to end, and its columns the three APIs.
 """
 
+import gc
 import inspect
 import threading
 import time
+import weakref
 from contextlib import AsyncExitStack, nullcontext, suppress
 
 import anyio
 import pytest
-from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
@@ -44,6 +48,22 @@ ROWS = [
     *(("request", end) for end in DEFERRED),
 ]
 SUCCESSES = {"success", "deferred reply"}
+GRPC_STATUSES = {"success": 0, "cancellation": 1, "timeout": 4, "error": 5}
+
+
+class Census(SpanProcessor):
+    """Knows the spans of calls and handlers that are still in memory."""
+
+    def __init__(self):
+        self.spans = weakref.WeakSet()
+
+    def on_start(self, span, **_):
+        if span.name != "root":
+            self.spans.add(span)
+
+    def trace_ids(self):
+        gc.collect()
+        return {span.context.trace_id for span in self.spans}
 
 
 async def done(result):
@@ -74,9 +94,14 @@ class Cell:
                 self.replies.append(reply)
         if self.hangs and self.is_blocking:
             self.is_over.wait(HANG_SECONDS)  # A thread cannot be cancelled.
-            raise zt.Rejected(1, "given up")
+            if "stream" in self.kind:
+                self.send_until_reset(call)
+            raise zt.Rejected(13, "given up")
         if self.end in {"error", "deferred and raised"}:
             raise zt.Rejected(5, "no such row")
+
+    def send_until_reset(self, stream):
+        block_until(lambda: stream.is_closed and stream.send(b""))
 
     async def handle_async(self, call):
         self.handle(call)
@@ -84,7 +109,7 @@ class Cell:
             await self.until(self.is_over.is_set)
             raise zt.Rejected(1, "given up")
         if self.hangs:
-            await anyio.sleep_forever()
+            await anyio.Event().wait()  # The timer of `sleep_forever` would keep the span.
 
     def reply_later(self, _):
         """Send the deferred reply. As a later request's handler, this runs in the node's loop."""
@@ -154,7 +179,9 @@ class Cell:
         has_failed = self.end not in SUCCESSES
         is_sent = self.kind in SENDS and self.end == "error"
         parent = self.root.get_span_context()
-        wanted = [(calls, has_failed and not is_sent), (handlers, has_failed)]
+        is_closed_watch = "stream" in self.kind and self.end == "cancellation"
+        blames_caller = is_closed_watch or ("grpc" in self.kind and self.end == "error")
+        wanted = [(calls, has_failed and not is_sent), (handlers, has_failed and not blames_caller)]
         for spans, is_error in wanted if has_handler else wanted[:1]:
             if len(spans) != 1:
                 return f"{len(spans)} spans"
@@ -163,8 +190,26 @@ class Cell:
                 return f"wrong parent of the {span.kind.name} span"
             if (span.status.status_code is StatusCode.ERROR) != is_error:
                 return f"{span.kind.name} span is {span.status.status_code.name}"
+            if not self.has_right_attributes(span, is_error):
+                return f"{span.kind.name} span has {dict(span.attributes)}"
             parent = span.context
         return None
+
+    def has_right_attributes(self, span, is_error):
+        found, is_grpc = span.attributes, "grpc" in self.kind
+        side = "client" if span.kind is SpanKind.SERVER else "server"
+        statuses = {GRPC_STATUSES.get(self.end) if is_grpc else None}
+        if self.hangs and self.kind == "grpc request" and side == "client":
+            statuses = {None, 4, 13}  # The handler cannot know why its call has ended.
+        elif self.hangs and self.kind == "grpc request" and self.is_blocking:
+            statuses.add(4)  # `ztransport.sync.timeout` becomes the call's deadline.
+        return (
+            found["rpc.system"] == ("grpc" if is_grpc else "ztransport")
+            and found[f"{side}.address"] == "127.0.0.1"
+            and found[f"{side}.port"] > 0
+            and found.get("rpc.grpc.status_code") in statuses
+            and ("error.type" in found) == is_error
+        )
 
 
 async def run_cell(cell, server, targets, tracer):
@@ -196,6 +241,8 @@ def send_later(cell, address):
 async def wrong_rows(api):
     spans, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(spans))
+    provider.add_span_processor(census := Census())
+    cells = [Cell(*row, api is ztransport.sync, spans) for row in ROWS]
     wrong, tracer = {}, provider.get_tracer("tests")
     async with AsyncExitStack() as stack:
         tracing.instrument(provider)
@@ -207,10 +254,15 @@ async def wrong_rows(api):
             "grpc": await done(node.connect(server.address, protocol="grpc")),
             "group": await enter(stack, api.open_group(node, [server.address])),
         }
-        for row in ROWS:
-            cell = Cell(*row, api is ztransport.sync, spans)
+        for cell in cells:
             if problem := await run_cell(cell, server, targets, tracer):
-                wrong[row] = problem
+                wrong[cell.kind, cell.end] = problem
+        # The nodes are still open, and the cells still have the streams that they have kept.
+        await cell.until(lambda: not census.trace_ids())
+        kept = census.trace_ids()
+        for cell in cells:
+            if cell.root.get_span_context().trace_id in kept:
+                wrong[cell.kind, cell.end] = "a span is kept in memory"
     return wrong
 
 
