@@ -6,6 +6,7 @@ import ctypes
 import mmap
 import pickle
 import resource
+import typing
 from pathlib import Path
 
 import numpy as np
@@ -14,6 +15,8 @@ import pytest
 import ztransport as zt
 from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node, pair
 from tests.support.blocking import connected
+from ztransport import _buffers
+from ztransport._core import parts as _parts
 
 MATRIX = np.arange(12.0).reshape(3, 4)
 BUFFERS = {
@@ -159,10 +162,15 @@ class Refilling(collections.UserList):
         return refilling(self.data)
 
 
+class RefillingList(list):
+    def __iter__(self):
+        return refilling(self[:])
+
+
 PIECES = [b"aaaa", b"bbbb", b"cc"]
 
 
-@pytest.mark.parametrize("source", [refilling, Refilling])
+@pytest.mark.parametrize("source", [refilling, Refilling, RefillingList])
 async def test_payloads_are_sent_as_they_were_yielded(source):
     async def mirror(stream):
         await stream.send_many(await stream.receive_parts())
@@ -180,6 +188,22 @@ async def test_payloads_are_sent_as_they_were_yielded(source):
             await stream.send_many(source(PIECES))
             stream.finish()
             assert [each async for each in stream] == 2 * PIECES
+
+
+@pytest.mark.parametrize(
+    "hold",
+    [
+        lambda item: collections.OrderedDict(weights=item).values(),
+        lambda item: collections.defaultdict(list, weights=item).values(),
+        typing.NamedTuple("Model", [("weights", object)]),
+        lambda item: type("Layers", (list,), {})([item]),
+        lambda item: type("Queue", (collections.deque,), {})([item]),
+    ],
+)
+@pytest.mark.parametrize("listed", [_buffers.listed, _parts.listed])
+def test_buffers_that_a_container_holds_are_not_copied(hold, listed):
+    (item,) = listed(hold(MATRIX))
+    assert item is MATRIX
 
 
 def test_the_blocking_api_sends_payloads_as_they_were_yielded():
