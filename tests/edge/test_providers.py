@@ -121,6 +121,27 @@ async def test_the_documented_settings_of_each_provider_accept_access_tokens_and
     assert raised.value.code == Status.UNAUTHENTICATED
 
 
+@pytest.mark.parametrize("kind", ["groups", "roles", "scopes"])
+@pytest.mark.parametrize("value", [{"secret": {"42": "shop"}}, [{"value": "secret"}], [["secret"]]])
+async def test_a_claim_that_rules_cannot_match_grants_nothing_and_is_logged_once(
+    kind, value, jwks, caplog
+):
+    verifier = Tokens(ISSUER, "zeebe", jwks_url=jwks, **{kind: ["urn:rights"]})
+    usual = {"aud": "zeebe", "sub": "ada"}
+    for usable in {}, {"urn:rights": None}, {"urn:rights": []}, {"urn:rights": ["a", 1, True]}:
+        await verifier.authenticate(bearer(usual | usable))
+    forged = bearer(usual | {"urn:rights": value})
+    with pytest.raises(zt.Rejected):
+        await verifier.authenticate(Shown(forged.authorization[:-8] + b"A" * 8, None))
+    assert "urn:rights" not in caplog.text
+    for name in "ada", "grace":
+        proven = await verifier.authenticate(bearer(usual | {"sub": name, "urn:rights": value}))
+        assert not getattr(proven.caller, kind)
+    assert caplog.text.count("urn:rights") == 1
+    assert f"--{kind}-claim" in caplog.text
+    assert "secret" not in caplog.text
+
+
 def test_authentication_options_have_the_same_defaults_on_the_command_line_and_in_python():
     expected = {
         "token_type": tokens.TYPES,
