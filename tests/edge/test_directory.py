@@ -67,6 +67,22 @@ async def test_posix_groups_are_found_whatever_the_case_of_the_name(slapd, optio
         assert (proven.caller.name, proven.caller.groups) == ("jsmith", {"exact", "lower"})
 
 
+@pytest.mark.parametrize("base", [f"ou=far, {DOMAIN}", " ou = far ,  dc = example"])
+async def test_a_base_may_have_spaces_and_a_filter_needs_no_parentheses(slapd, base):
+    filters = {"user_filter": "uid={name}", "group_filter": "&(cn=*)(member={dn})"}
+    found = ldap(slapd, user_base=base, group_base=f" {DOMAIN}", **filters)
+    await found.check()
+    proven = await found.authenticate(login("grace", "e=mc²"))
+    assert (proven.caller.name, proven.caller.groups) == ("grace", {"ops"})
+    for name in "ada", "gr*", "x)(uid=grace":
+        assert await found.authenticate(login(name, "e=mc²")) is None
+
+
+@pytest.mark.parametrize("dn", [r"cn=a\, b=c,dc=x", "ou=Sales, Europe,dc=x", r"cn=a\ ,dc=x"])
+def test_spaces_in_the_values_of_a_base_are_kept(dn):
+    assert directory._without_spaces(dn) == dn
+
+
 @pytest.mark.usefixtures("jsmith")
 async def test_a_group_attribute_that_no_group_has_is_reported(slapd, caplog):
     await ldap(slapd, **USER_DN, group_base=DOMAIN, group_attribute="cm").find("jsmith", "pw")
