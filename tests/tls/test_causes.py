@@ -5,6 +5,7 @@ files, and ``tls check``, must name the cause and the remedy. After the remedy, 
 """
 
 import re
+from contextlib import nullcontext
 from dataclasses import dataclass
 
 import pytest
@@ -301,6 +302,29 @@ def test_check_fails_a_chain_that_ends_with_a_trusted_root_whose_key_is_unusable
     shell(FUNCTIONS + "rsa root 1024; issue; cat root.pem >> chain", tmp_path)
     errors = [one.problem for one in findings(tmp_path) if one.severity == "error"]
     assert "1024 bits, fewer than 2048" in " ".join(errors)
+
+
+@pytest.mark.parametrize("chain", ["leaf issuer root", "direct root"])
+@pytest.mark.parametrize(
+    ("make", "works"),
+    [
+        ("rsa root 2048 -pkeyopt rsa_keygen_pubexp:3", True),
+        ("rsa root 1024", False),
+        ("key root ED448", False),
+        ("ROOT=", False),
+    ],
+    ids=["exponent 3", "short key", "Ed448", "version 1"],
+)
+async def test_check_agrees_with_a_handshake_on_a_weak_root(make, works, chain, tmp_path):
+    direct = "cp leaf.key direct.key; sign direct root subjectAltName=IP:127.0.0.1 -cert root.pem"
+    join = f"for one in {chain}; do cat $one.pem; done > chain"
+    shell(FUNCTIONS + f"{make}; issue; {direct}; {join}", tmp_path)
+    with nullcontext() if works else pytest.raises((zt.TLSError, zt.ConfigurationError)):
+        await connect(tmp_path)
+    files = [str(tmp_path / "chain"), str(tmp_path / "leaf.key")]
+    for trust in ((), ("chain",), (tmp_path / "trust",)):
+        for given in (files, files[:1]):
+            assert has_errors(check(given, Choices(trust=trust))) != works, (trust, given)
 
 
 @pytest.mark.parametrize("order", ["root issuer leaf", "issuer leaf", "issuer root leaf"])
