@@ -15,13 +15,6 @@ RETRY: Final = "retry"
 refuses the opening as it would the next message, which saves sending that message's payload.
 """
 
-DIVIDED: Final = "divided"
-"""A metadata key of `OPEN`. The gateway then appends `IS_DIVIDED` to its `LAYOUT` if it forwards to
-inner gateways, and each of its lanes leads to a single broker behind them.
-"""
-
-IS_DIVIDED: Final = b"\1"
-
 STOPPING: Final = "zt/stopping"
 """A broker's request to a gateway, which replies once it has nothing queued for that broker."""
 
