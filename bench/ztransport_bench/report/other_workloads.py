@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis import terms
@@ -30,58 +31,79 @@ ALWAYS_NAMED = (CLUSTER_REPLICATED, CLUSTER_LARGE)
 """The other workloads are named only if another variant wins in them."""
 
 
+class _Outcome(NamedTuple):
+    """How a chosen variant does against its rival in a workload. It may neither win nor lose."""
+
+    wins: bool
+    defeat: str | None = None
+    """If it loses, the clause that says so."""
+
+
 def sentences(summary: Summary, decision: Decision) -> list[str]:
     """Say where the advice also holds, where it does not, and which workload costs the most."""
     sweep = decision._evidence.sweep
     advised = recommendation_text.advised(decision)
-    choices = dict.fromkeys([advised, decision.first_hop])
-    chosen = [variants[0] for variants in choices if len(variants) == 1]
-    won = []
+    chosen = _chosen_variants(advised, decision.first_hop)
+    won_phrases = []
     doubts = []
     for workload, phrase in _PHRASES.items():
         scenes = [scene for scene in summary.scenes if scene.workload == workload]
         outcomes = []
         for variant in chosen:
-            if outcome := _compare(sweep, scenes, variant):
+            if outcome := _compare_with_rival(sweep, scenes, variant):
                 outcomes.append(outcome)
-        defeats = [clause for _, clause in outcomes if clause]
+        defeats = [outcome.defeat for outcome in outcomes if outcome.defeat]
         if defeats:
             doubts.append(f"{words.capitalised(phrase)}, {words.listed(defeats)}.")
         elif workload in ALWAYS_NAMED and outcomes:
-            if all(wins for wins, _ in outcomes):
-                won.append(phrase)
+            if all(outcome.wins for outcome in outcomes):
+                won_phrases.append(phrase)
             else:
                 doubts.append(f"{words.capitalised(phrase)}, no variant clearly wins.")
 
     texts = []
-    if won:
+    if won_phrases:
         subject = "Both also win" if len(chosen) > 1 else "That also wins"
-        texts.append(f"{subject} {', and '.join(won)}.")
+        texts.append(f"{subject} {', and '.join(won_phrases)}.")
     texts += doubts
     if advised:
-        follows_large = not doubts and _PHRASES[CLUSTER_LARGE] in won
+        # If the text so far ends with large messages, the next sentence can say "at that size".
+        follows_large = not doubts and _PHRASES[CLUSTER_LARGE] in won_phrases
         texts += _dearest(summary, sweep, advised[0], follows_large=follows_large)
     return texts
 
 
-def _compare(sweep: Sweep, scenes: Sequence[Scene], chosen: str) -> tuple[bool, str] | None:
-    """Return whether a choice wins a workload, and a clause if it loses; None without a rival.
+def _chosen_variants(advised: tuple[str, ...], first_hop: tuple[str, ...]) -> list[str]:
+    """Return the advised variant, and the first hop's if that differs. A tie chooses none."""
+    chosen = []
+    if len(advised) == 1:
+        chosen.append(advised[0])
+    if len(first_hop) == 1 and first_hop != advised:
+        chosen.append(first_hop[0])
+    return chosen
 
-    It wins if, under some load, it needs less CPU time than its rival or alone carries the rate,
-    and it loses if the rival does that under any load.
+
+def _compare_with_rival(sweep: Sweep, scenes: Sequence[Scene], chosen: str) -> _Outcome | None:
+    """Compare a variant with its rival under a workload's loads; None if no load has both.
+
+    It loses if, under any load, the rival needs less CPU time or alone carries the rate. Otherwise
+    it wins if it does that itself under some load.
     """
     rival = cpu_costs.rival_of(sweep, chosen)
-    scenes = [scene for scene in scenes if rival and scene.of(chosen) and scene.of(rival)]
-    if not (rival and scenes):
+    if not rival:
         return None
-    winners = [_winner(scene, chosen, rival) for scene in scenes]
+    scenes_with_both = [scene for scene in scenes if scene.of(chosen) and scene.of(rival)]
+    if not scenes_with_both:
+        return None
+    winners = [_winner(scene, chosen, rival) for scene in scenes_with_both]
     if rival not in winners:
-        return chosen in winners, ""
-    clause = f"{cpu_costs.short_name(sweep, rival)} beats {cpu_costs.name(sweep, chosen)}"
+        return _Outcome(wins=chosen in winners)
+    defeat = f"{cpu_costs.short_name(sweep, rival)} beats {cpu_costs.name(sweep, chosen)}"
     if chosen in winners:
-        rate = scenes[winners.index(rival)].rate
-        clause += f" at {rate:,.0f}/s" if rate else " at full load"
-    return False, clause
+        # The winner depends on the load, so name the first one under which the rival wins.
+        rate = scenes_with_both[winners.index(rival)].rate
+        defeat += f" at {rate:,.0f}/s" if rate else " at full load"
+    return _Outcome(wins=False, defeat=defeat)
 
 
 def _winner(scene: Scene, first: str, second: str) -> str | None:

@@ -47,6 +47,30 @@ class Capacity:
     is_plateau: bool
 
 
+@dataclass(frozen=True, slots=True)
+class _Step:
+    """What raising the concurrency by one step did to each variant that did not fail."""
+
+    gains: dict[str, list[float]]
+    """By variant, each round's ratio of the throughput after the step to that before it."""
+    waits_s: dict[str, float]
+    """By variant, how long a message takes at the higher concurrency."""
+
+    def is_growing(self, variant: str) -> bool:
+        """Whether a variant gained so much in every round that it alone justifies the step."""
+        return min(self.gains[variant]) >= OWN_GROWTH_MIN
+
+    def is_declining(self, variant: str) -> bool:
+        """Whether a variant lost throughput in every round, and so has passed its peak."""
+        return max(self.gains[variant]) < DECLINE
+
+    def can_climb(self, variant: str) -> bool:
+        """Whether a variant may try the next step: it still grows, or would build no backlog."""
+        if self.is_declining(variant):
+            return False
+        return self.is_growing(variant) or STEP * self.waits_s[variant] <= BACKLOG_S
+
+
 def search(
     variants: Sequence[str], levels: range, latency_s: float, rounds: int, measure: Measure
 ) -> Capacity:
@@ -69,29 +93,41 @@ def search(
         pairs = _measure_pairs(climbing, level, rounds, measure)
         if not pairs:
             return Capacity(chosen, is_plateau=False)
-        gains = {}
-        waits_s = {}
-        for name, throughputs in pairs.items():
-            gains[name] = [high / low for low, high in throughputs]
-            _, latest_high = throughputs[-1]
-            waits_s[name] = higher / latest_high  # Little's law
-        growing = [name for name in gains if min(gains[name]) >= OWN_GROWTH_MIN]
-        not_declining = [name for name in gains if max(gains[name]) >= DECLINE]
-        # If messages mostly wait in queues, require a larger gain: a small one is noise, and a
-        # longer queue slows every later measurement.
-        is_queueing = min(waits_s.values()) > QUEUEING * latency_s
-        gain_to_keep = GROWTH_MIN if is_queueing else GAIN_MIN
-        gain_to_proceed = OWN_GROWTH_MIN if is_queueing else GROWTH_MIN
-        joint_gain = _gain(list(chain.from_iterable(gains.values())), is_cautious=is_queueing)
-        if growing or joint_gain >= gain_to_keep:
-            chosen |= dict.fromkeys(not_declining, higher)
-        if not growing and joint_gain < gain_to_proceed:
+        step = _summarise_step(pairs, higher)
+        is_worth_keeping, is_worth_continuing = _judge_step(step, latency_s)
+        if is_worth_keeping:
+            for name in pairs:
+                if not step.is_declining(name):
+                    chosen[name] = higher
+        if not is_worth_continuing:
             return Capacity(chosen, is_plateau=True)
-        climbing = [
-            name for name in not_declining if name in growing or STEP * waits_s[name] <= BACKLOG_S
-        ]
+        climbing = [name for name in pairs if step.can_climb(name)]
         level = higher
     return Capacity(chosen, is_plateau=not climbing)
+
+
+def _summarise_step(pairs: dict[str, list[tuple[float, float]]], higher: int) -> _Step:
+    """Derive gains and waits from each variant's throughputs before and after a step."""
+    gains = {}
+    waits_s = {}
+    for name, throughputs in pairs.items():
+        gains[name] = [after / before for before, after in throughputs]
+        _, latest_throughput = throughputs[-1]
+        waits_s[name] = higher / latest_throughput  # Little's law
+    return _Step(gains, waits_s)
+
+
+def _judge_step(step: _Step, latency_s: float) -> tuple[bool, bool]:
+    """Return whether a step gained enough to be kept, and whether enough to try another."""
+    if any(step.is_growing(name) for name in step.gains):
+        return True, True
+    is_queueing = min(step.waits_s.values()) > QUEUEING * latency_s
+    joint_gain = _gain(list(chain.from_iterable(step.gains.values())), is_cautious=is_queueing)
+    if is_queueing:
+        # If messages mostly wait in queues, require a larger gain: a small one is noise, and a
+        # longer queue slows every later measurement.
+        return joint_gain >= GROWTH_MIN, joint_gain >= OWN_GROWTH_MIN
+    return joint_gain >= GAIN_MIN, joint_gain >= GROWTH_MIN
 
 
 def _gain(gains: Sequence[float], *, is_cautious: bool) -> float:
