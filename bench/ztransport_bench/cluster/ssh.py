@@ -52,7 +52,8 @@ class _WithCredentials:
 
     def __init__(self, *args: Any, pem: str, faults: list[str], **options: Any) -> None:
         super().__init__(*args, **options)
-        self._pem, self._faults = pem, faults
+        self._pem = pem
+        self._faults = faults
         self._holder: asyncssh.SSHClientConnection | None = None
 
     async def start(self) -> None:
@@ -77,9 +78,9 @@ class _WithCredentials:
         while not (line := await self._process.stdout.readline()).startswith('{"file"'):
             # Skip any output of the login shell. EOF means that the helper did not start.
             if not line:
-                last = (await self._process.stderr.read()).strip().rpartition("\n")[2]
+                last_error_line = (await self._process.stderr.read()).strip().rpartition("\n")[2]
                 raise BenchError(
-                    f"{last}; install the wheels and Dask there, or give --remote-python"
+                    f"{last_error_line}; install the wheels and Dask there, or give --remote-python"
                 )
         reply = json.loads(line)
         names = ("tls_ca_file", "tls_scheduler_cert", "tls_worker_cert")
@@ -106,9 +107,10 @@ def cluster(hosts: Sequence[str], python: str | None) -> Iterator[tuple[str, Any
 
     Yields the scheduler's address, the client's credentials and the workers' names.
     """
-    security, faults = Security.temporary(), list[str]()
+    security = Security.temporary()
+    faults: list[str] = []
     pem = security.tls_worker_key + security.tls_worker_cert
-    common = {"pem": pem, "faults": faults, "remote_python": _command(python)}
+    common = {"pem": pem, "faults": faults, "remote_python": _quote_python(python)}
     scheduler = {
         "cls": _Scheduler,
         "options": {**common, **_connect_options(hosts[0]), "kwargs": OPTIONS},
@@ -116,12 +118,15 @@ def cluster(hosts: Sequence[str], python: str | None) -> Iterator[tuple[str, Any
     workers: dict[str, Any] = {}
     for host in hosts:
         name = host.rpartition("@")[2]
-        name += f"-{len(workers) + 1}" if name in workers else ""
-        own = {
+        if name in workers:
+            name += f"-{len(workers) + 1}"
+        options = {
+            **common,
+            **_connect_options(host),
             "worker_class": "distributed.Worker",
             "kwargs": {**OPTIONS, "name": name, "nthreads": 1},
         }
-        workers[name] = {"cls": _Worker, "options": {**common, **_connect_options(host), **own}}
+        workers[name] = {"cls": _Worker, "options": options}
     for noisy in ("distributed.deploy", "tornado.application", "asyncio"):
         # Silence Dask's own error logs, because `faults` reports each failure in one line.
         logging.getLogger(noisy).setLevel(logging.CRITICAL)
@@ -138,13 +143,15 @@ def cluster(hosts: Sequence[str], python: str | None) -> Iterator[tuple[str, Any
         running.close()
 
 
-def _command(python: str | None) -> str:
-    """An interpreter's path for the remote shell, which may expand a leading tilde."""
+def _quote_python(python: str | None) -> str:
+    """Quote an interpreter's path for the remote shell, which may expand a leading tilde."""
     path = python or sys.executable
     return f"~/{shlex.quote(path[2:])}" if path.startswith("~/") else shlex.quote(path)
 
 
 def _connect_options(host: str) -> dict[str, Any]:
     user, _, name = host.rpartition("@")
-    options = {"connect_timeout": 15, **({"username": user} if user else {})}
+    options: dict[str, object] = {"connect_timeout": 15}
+    if user:
+        options["username"] = user
     return {"address": name, "connect_options": options}

@@ -23,7 +23,9 @@ class _Lease:
     """Terminates an agent's processes if the client does not renew within `LEASE_S`."""
 
     def __init__(self, run: str, agent: Agent) -> None:
-        self.agent, self.renewed, self.is_over = agent, threading.Event(), False
+        self.agent = agent
+        self.renewed = threading.Event()
+        self.is_over = False
         self.watcher = threading.Thread(target=self._watch, args=(run,), daemon=True)
 
     def _watch(self, run: str) -> None:
@@ -53,7 +55,8 @@ def version() -> str:
 def begin(run: str, name: str, host: str, first_port: int) -> None:
     """Create the `Agent` that manages a run's processes on this worker, and start its lease."""
     logging.getLogger("distributed.worker").addFilter(_is_not_of_a_run)
-    _leases[run] = lease = _Lease(run, Agent(name, host, first_port))
+    lease = _Lease(run, Agent(name, host, first_port))
+    _leases[run] = lease
     lease.watcher.start()
 
 

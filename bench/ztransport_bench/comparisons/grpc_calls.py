@@ -188,7 +188,7 @@ class Server(Role):
     """A server's process, on a core of its own."""
 
     def __init__(self, name: str, folder: Path, core: int) -> None:
-        own = [
+        python_command = [
             sys.executable,
             "-m",
             "ztransport_bench.comparisons.grpc_calls",
@@ -198,7 +198,7 @@ class Server(Role):
         ]
         # `cargo run` replaces itself with the server, so the pid whose CPU time is measured is the
         # server's.
-        command = cargo("run", "--") if name == BARE else own
+        command = cargo("run", "--") if name == BARE else python_command
         super().__init__(name, [*command, str(folder)], folder / "errors", core=core)
         self.address = self.line()
 
@@ -230,11 +230,13 @@ def measure(harness: h2load.Harness) -> None:
         (folder / "ca.pem").write_bytes(authority.certificate_pem)
         (folder / "chain.pem").write_bytes(leaf.chain_pem)
         (folder / "key.pem").write_bytes(leaf.key_pem)
-        (folder / "authorization").write_text(token := f"Bearer {_write_token(folder)}")
+        token = f"Bearer {_write_token(folder)}"
+        (folder / "authorization").write_text(token)
         (folder / "broker").write_text(start("broker", "generator").address)
         loads = {}
         for name in NAMES:
-            check(server := start(name, "broker"), folder)
+            server = start(name, "broker")
+            check(server, folder)
             url = f"https://{server.address}/{METHOD}"
             loads[h2load.Cell(WORK, name)] = h2load.Load(url, [server.pid], authorization=token)
         harness.compare(loads)

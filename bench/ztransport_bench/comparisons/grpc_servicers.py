@@ -32,7 +32,8 @@ SERVERS = (OURS, "grpc.aio", "pygrpc_native.aio")
 """The gRPC implementations to compare, as modules that each have a function ``server``."""
 
 SERVICE = "bench.Calls"
-SERVER_CORE, CLIENT_CORE = placement()["broker"], placement()["generator"]
+SERVER_CORE = placement()["broker"]
+CLIENT_CORE = placement()["generator"]
 LOADS = {"16 B": (16, 4, 16), "1 MiB": (1 << 20, 4, 2)}
 """By workload title: message bytes in each direction, connections, and calls in flight per
 connection.
@@ -65,7 +66,8 @@ async def serve(module: str, port: int) -> None:
     coding: Any = BytesValue.FromString, BytesValue.SerializeToString
     methods: dict[str, Any] = {"Echo": _echo, "Drop": _drop, "Work": _work}
     handlers = {
-        name: grpc.unary_unary_rpc_method_handler(one, *coding) for name, one in methods.items()
+        name: grpc.unary_unary_rpc_method_handler(method, *coding)
+        for name, method in methods.items()
     }
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, handlers),))
     server.add_registered_method_handlers(SERVICE, handlers)
@@ -80,8 +82,8 @@ class Server(Role):
     """A server's process, pinned to one core."""
 
     def __init__(self, module: str, folder: Path, core: int, port: int = 0) -> None:
-        own = [sys.executable, "-m", "ztransport_bench.comparisons.grpc_servicers"]
-        command = [*own, "--serve", module, "--port", str(port)]
+        program = [sys.executable, "-m", "ztransport_bench.comparisons.grpc_servicers"]
+        command = [*program, "--serve", module, "--port", str(port)]
         super().__init__(module, command, folder / "errors", core=core)
         self.port = int(self.line())
 
@@ -112,7 +114,7 @@ async def upload_round_trips(port: int) -> float:
 
 def compare(harness: h2load.Harness) -> None:
     """Measure each installed server under h2load, and the round trips that a 3 MB upload takes."""
-    modules = [one for one in SERVERS if importlib.util.find_spec(one.partition(".")[0])]
+    modules = [name for name in SERVERS if importlib.util.find_spec(name.partition(".")[0])]
     round_trips: dict[str, list[float]] = {module: [] for module in modules}
 
     @contextmanager
@@ -149,7 +151,8 @@ def _one_and_two_processes(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Lo
         def start(core: int, port: int = 0) -> Server:
             return stack.enter_context(closing(Server(OURS, folder, core, port)))
 
-        first, loads = start(SERVER_CORE), {}
+        first = start(SERVER_CORE)
+        loads = {}
         pair = [first, start(CLIENT_CORE, first.port)]
         for name, servers in (("1 process", [start(SERVER_CORE)]), ("2 processes", pair)):
             pids = [server.pid for server in servers]

@@ -81,7 +81,7 @@ def compare(harness: h2load.Harness) -> None:
 
 @contextmanager
 def _running(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
-    names = [one for one in SERVERS if importlib.util.find_spec(one.partition(".")[0])]
+    names = [name for name in SERVERS if importlib.util.find_spec(name.partition(".")[0])]
     with ExitStack() as stack:
         servers = {}
         for name in names:

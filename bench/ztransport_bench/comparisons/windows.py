@@ -79,7 +79,9 @@ def reading(pids: Sequence[int]) -> Reading:
 
 async def repeat(call: Callable[[], Awaitable[object]], stretch: Phase) -> None:
     """Run one caller's closed loop: call repeatedly until `stretch` ends, timing each call."""
-    clock, record, end = time.perf_counter_ns, stretch.latencies_ns.append, stretch.end_ns
+    clock = time.perf_counter_ns
+    record = stretch.latencies_ns.append
+    end = stretch.end_ns
     begin = clock()
     while begin < end:
         await call()
@@ -90,18 +92,21 @@ async def repeat(call: Callable[[], Awaitable[object]], stretch: Phase) -> None:
 
 def window(begin: Reading, end: Reading, count: int, latencies_ns: Sequence[int] = ()) -> Window:
     """Compute time and CPU use between two clock readings. A p99 needs at least 100 calls."""
-    found = Window(
+    result = Window(
         count=count,
         seconds=(end.at_ns - begin.at_ns) / 1e9,
         own_cpu_s=(end.own_cpu_ns - begin.own_cpu_ns) / 1e9,
-        cpu_s=[(b - a) / 1e9 for a, b in zip(begin.cpu_ns, end.cpu_ns, strict=True)],
+        cpu_s=[
+            (after_ns - before_ns) / 1e9
+            for before_ns, after_ns in zip(begin.cpu_ns, end.cpu_ns, strict=True)
+        ],
     )
     ordered = sorted(latencies_ns)
     if ordered:
-        found.p50_us = ordered[len(ordered) // 2] / 1e3
+        result.p50_us = ordered[len(ordered) // 2] / 1e3
     if len(ordered) >= CALLS_FOR_P99_MIN:
-        found.p99_us = ordered[len(ordered) * 99 // 100] / 1e3
-    return found
+        result.p99_us = ordered[len(ordered) * 99 // 100] / 1e3
+    return result
 
 
 async def measure(
@@ -112,6 +117,7 @@ async def measure(
 ) -> Window:
     """Warm up and measure a closed loop. `run` must call until the given `Phase` has ended."""
     await run(phase(warm_up_s))
-    stretch, begin = phase(seconds), reading(pids)
+    stretch = phase(seconds)
+    begin = reading(pids)
     await run(stretch)
     return window(begin, reading(pids), len(stretch.latencies_ns), stretch.latencies_ns)

@@ -73,26 +73,27 @@ def _names(known: Collection[str]) -> Callable[[str], list[str]]:
     return parse
 
 
-def _installed(options: argparse.Namespace) -> dict[str, str]:
+def _installed_versions(options: argparse.Namespace) -> dict[str, str]:
     """Return the versions of the transports to measure, skipping any that is not installed.
 
     Raises BenchError if a missing one was named in `--only`.
     """
-    found = {}
+    versions = {}
     for name in options.only or [*plan.OURS, *plan.PEERS, *plan.BASELINES]:
         if not options.only and plan.CONTENDERS[name].works.isdisjoint(options.works):
             continue
         if (version := plan.version_of(name, options.environment)) is not None:
-            found[name] = version
+            versions[name] = version
             continue
         entry = plan.CONTENDERS[name]
-        needs = " and ".join(filter(None, [entry.package, *entry.helpers, entry.program]))
+        requirements = [entry.package, *entry.helpers, entry.program]
+        needs = " and ".join(requirement for requirement in requirements if requirement)
         remedy = f"`make compare NAME=contenders` installs into {options.environment}"
         text = f"{name} needs {needs}: {remedy}"
         if options.only:
             raise BenchError(text)
         print(f"left out: {text}", file=sys.stderr)
-    return found
+    return versions
 
 
 def _build_of(checkout: Path) -> object:
@@ -108,7 +109,7 @@ def _build_of(checkout: Path) -> object:
 
 def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
     seed = options.seed if options.seed is not None else secrets.randbits(32)
-    versions = _installed(options)
+    versions = _installed_versions(options)
     cells = [
         cell
         for cell in plan.cells(versions, options.works, before=len(options.before))
@@ -131,15 +132,17 @@ def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
             seed=seed,
             tell=progress,
         )
+    current = {cell: samples[cell] for cell in samples if not cell.is_before}
+    earlier = {cell: samples[cell] for cell in samples if cell.is_before}
     body: dict[str, object] = {
         "seconds": options.seconds,
         "rounds": options.rounds,
         "window_s": {cell.work: ALL_WORKS[cell.work].window_s for cell in cells},
         "realtime": options.realtime,
-        "versions": list(dict.fromkeys(filter(None, versions.values()))),
+        "versions": list(dict.fromkeys(version for version in versions.values() if version)),
         "builds_before": [_build_of(checkout) for checkout in options.before],
-        "cells": rounds.stored({c: found for c, found in samples.items() if not c.is_before}),
-        "cells_before": rounds.stored({c: found for c, found in samples.items() if c.is_before}),
+        "cells": rounds.stored(current),
+        "cells_before": rounds.stored(earlier),
     }
     command = ["ztransport", "bench", "contenders", *given]
     return record.create("contenders", command, seed, body, steal)
@@ -147,16 +150,20 @@ def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
 
 def main(given: list[str]) -> int:
     """Measure or load a record and print its tables; return 2 if a process or a path fails."""
-    options, begin = _arguments(given), time.monotonic()
+    options = _arguments(given)
+    begin = time.monotonic()
     try:
-        found = record.read(options.show) if options.show else _measure(options, given)
-        samples = tables.samples_of(found)
+        results = record.read(options.show) if options.show else _measure(options, given)
+        samples = tables.samples_of(results)
         parts = [tables.details(samples), tables.speeds(samples), tables.ratios(samples)]
-        print(*filter(None, parts), tables.NOTE, sep="\n\n")
+        for part in parts:
+            if part:
+                print(part, end="\n\n")
+        print(tables.NOTE)
         if options.show is None:
-            print(f"\nseed {found['seed']}, {time.monotonic() - begin:.0f} s")
+            print(f"\nseed {results['seed']}, {time.monotonic() - begin:.0f} s")
         if options.record is not None:
-            record.write(options.record, found)
+            record.write(options.record, results)
     except (BenchError, OSError, ValueError) as error:
         print(f"ztransport bench contenders: {error}", file=sys.stderr)
         return 2

@@ -57,8 +57,8 @@ def run_scenes(
             tell(f"round {number}/{rounds}, {index}/{len(scenes)}: {scene.cells[0]}")
             with opened(scene.cells, number) as measure:
                 windows = _alternate(scene, seconds, measure, order)
-            for cell, found in windows.items():
-                samples[cell].append(total(found))
+            for cell, cell_windows in windows.items():
+                samples[cell].append(total(cell_windows))
     return samples
 
 
@@ -73,27 +73,27 @@ def _alternate(
         for cell in order.sample(scene.cells, len(scene.cells)):
             windows[cell].append(measure(cell, seconds / count))
     # Discard each configuration's first measurement, which only warms up its connection.
-    return {cell: found[1:] for cell, found in windows.items()}
+    return {cell: cell_windows[1:] for cell, cell_windows in windows.items()}
 
 
 def has_p99(samples: Sequence[Sample]) -> bool:
     """Whether every sample has enough calls for a p99. Using only those that do would bias it."""
-    return all(one.p99_us is not None for one in samples)
+    return all(sample.p99_us is not None for sample in samples)
 
 
 def total(windows: Sequence[Sample]) -> Sample:
     """Combine measurements into one: sum counts and times, and take the median of percentiles."""
 
     def known(name: str) -> list[float]:
-        return [value for one in windows if (value := getattr(one, name)) is not None]
+        return [value for window in windows if (value := getattr(window, name)) is not None]
 
     def combined(combine: Callable[[list[float]], float], name: str) -> float | None:
         return combine(values) if (values := known(name)) else None
 
     return Sample(
-        count=sum(one.count for one in windows),
-        payload_bytes=sum(one.payload_bytes for one in windows),
-        seconds=sum(one.seconds for one in windows),
+        count=sum(window.count for window in windows),
+        payload_bytes=sum(window.payload_bytes for window in windows),
+        seconds=sum(window.seconds for window in windows),
         client_cpu_s=combined(sum, "client_cpu_s"),
         server_cpu_s=combined(sum, "server_cpu_s"),
         p50_us=combined(statistics.median, "p50_us"),
@@ -106,8 +106,8 @@ def total(windows: Sequence[Sample]) -> Sample:
 def stored(samples: dict[Any, list[Sample]]) -> list[dict[str, object]]:
     """Convert the samples of each configuration to the list that a JSON result file stores."""
     return [
-        {**asdict(cell), "samples": [asdict(sample) for sample in found]}
-        for cell, found in samples.items()
+        {**asdict(cell), "samples": [asdict(sample) for sample in cell_samples]}
+        for cell, cell_samples in samples.items()
     ]
 
 

@@ -38,8 +38,10 @@ def drive(config: Config) -> Sample:
 async def _serve(config: Config, ready: Callable[[int], None]) -> None:
     database = TrioDatabase()
     by_mode = {
-        frames.TASK_MODES[work]: partial(_reply_in_tasks if work in WAKING else _start_tasks, own)
-        for work, own in waiting.of_rivals(database.query, trio.sleep).items()
+        frames.TASK_MODES[work]: partial(
+            _reply_in_tasks if work in WAKING else _start_tasks, handler
+        )
+        for work, handler in waiting.of_rivals(database.query, trio.sleep).items()
     }
 
     async def serve_stream(stream: Stream) -> None:

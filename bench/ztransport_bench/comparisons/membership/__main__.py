@@ -71,7 +71,7 @@ def _measure(cells: list[Cell], commands: dict[str, list[str]]) -> list[dict[str
             for trial in trials:
                 trial.say("go")
                 time.sleep(BETWEEN_SECONDS)
-            return [asdict(one.cell) | one.answer(TRIAL_SECONDS_MAX) for one in trials]
+            return [asdict(trial.cell) | trial.answer(TRIAL_SECONDS_MAX) for trial in trials]
         finally:
             for trial in trials:
                 trial.close()
@@ -89,7 +89,7 @@ def _run(options: argparse.Namespace) -> Path:
         cells = [Cell(name, size, loss) for size in options.sizes for name in commands]
         print(f"loss {loss:g} %: {len(cells)} groups", file=sys.stderr, flush=True)
         body["cells"] += _measure(cells, commands)
-        body["missing"] = [f"loss {one:g} %" for one in missing[number:]]
+        body["missing"] = [f"loss {percent:g} %" for percent in missing[number:]]
         command = [
             "python",
             "-m",

@@ -18,8 +18,10 @@ from ztransport_bench.host.errors import BenchError
 
 # How many members are killed or leave, and the pause after each. The pause lets the gossip about
 # one departure (nearly) finish before the next.
-KILLS, KILL_EVERY_SECONDS = 10, 8.5
-LEAVES, LEAVE_EVERY_SECONDS = 8, 1.5
+KILLS = 10
+KILL_EVERY_SECONDS = 8.5
+LEAVES = 8
+LEAVE_EVERY_SECONDS = 1.5
 WAVE_SECONDS_MAX = 15.0
 SETTLE_SECONDS = 6.0
 IDLE_SECONDS = 15.0
@@ -95,7 +97,8 @@ class Scene:
         }
 
     def _victim(self) -> Process:
-        return self._random.choice([one for one in self._joined[SEEDS:] if one.running])
+        candidates = [process for process in self._joined[SEEDS:] if process.running]
+        return self._random.choice(candidates)
 
     def _kills(self) -> dict[str, Any]:
         spares = self._group.processes[self._cell.size :]
@@ -108,30 +111,33 @@ class Scene:
             self._impose_loss()
             self._group.listen(KILL_EVERY_SECONDS - BIND_SECONDS)
         self._group.listen(NOTICE_SECONDS)
-        return self._detected(set(self._killed) | {spare.name for spare in spares})
+        return self._summarise_detection(set(self._killed) | {spare.name for spare in spares})
 
-    def _detected(self, transient: set[str]) -> dict[str, Any]:
+    def _summarise_detection(self, transient: set[str]) -> dict[str, Any]:
         """Summarise failure detection times, as seen by members that ran through all kills."""
-        observers = [one.name for one in self._joined if one.name not in transient]
-        first, spread, each, unnoticed = [], [], [], 0
-        for name, at in self._killed.items():
-            times = {fact.observer: fact.at - at for fact in self._events("failed", name)}
+        observers = [process.name for process in self._joined if process.name not in transient]
+        first_delays_s = []
+        spreads_s = []
+        delays_s = []
+        unnoticed = 0
+        for name, killed_at in self._killed.items():
+            times = {fact.observer: fact.at - killed_at for fact in self._events("failed", name)}
             seen = [times[observer] for observer in observers if observer in times]
             unnoticed += len(observers) - len(seen)
             if seen:
-                first.append(min(seen))
-                spread.append(max(seen) - min(seen))
-                each += seen
+                first_delays_s.append(min(seen))
+                spreads_s.append(max(seen) - min(seen))
+                delays_s += seen
         return {
             "kills": len(self._killed),
-            "seconds_to_each": _summary(each),
-            "seconds_to_first": _summary(first),
-            "seconds_from_first_to_last": _summary(spread),
+            "seconds_to_each": _summary(delays_s),
+            "seconds_to_first": _summary(first_delays_s),
+            "seconds_from_first_to_last": _summary(spreads_s),
             "unnoticed": unnoticed,
         }
 
-    def _events(self, fact: str, member: str) -> list[Fact]:
-        return [one for one in self._group.facts if one.fact == fact and one.member == member]
+    def _events(self, kind: str, member: str) -> list[Fact]:
+        return [fact for fact in self._group.facts if fact.fact == kind and fact.member == member]
 
     def _leaves(self) -> dict[str, Any]:
         leavers: list[Process] = []
@@ -141,21 +147,25 @@ class Scene:
             leavers.append(leaver)
             self._group.listen(LEAVE_EVERY_SECONDS)
         self._group.listen(LEAVE_SECONDS)
-        observers = {one.name for one in self._joined if one.running}
-        begun = {one.observer: one.at for one in self._group.facts if one.fact == "leaving"}
-        each, missed = [], 0
+        observers = {process.name for process in self._joined if process.running}
+        begun = {fact.observer: fact.at for fact in self._group.facts if fact.fact == "leaving"}
+        delays_s = []
+        missed = 0
         for leaver in leavers:
-            events = {one.observer: one.at for one in self._events("left", leaver.name)}
-            each += [events[name] - begun[leaver.name] for name in observers & set(events)]
+            events = {fact.observer: fact.at for fact in self._events("left", leaver.name)}
+            delays_s += [events[name] - begun[leaver.name] for name in observers & set(events)]
             missed += len(observers - set(events))
-        return {**_summary(each), "leaves": len(leavers), "missed": missed}
+        return {**_summary(delays_s), "leaves": len(leavers), "missed": missed}
 
     def _false_positives(self) -> dict[str, int]:
-        def false(fact: str) -> int:
-            events = (one for one in self._group.facts if one.fact == fact)
-            return sum(1 for one in events if one.at < self._killed.get(one.member, float("inf")))
+        def count_about_living(kind: str) -> int:
+            facts = [fact for fact in self._group.facts if fact.fact == kind]
+            return sum(1 for fact in facts if fact.at < self._killed.get(fact.member, math.inf))
 
-        return {"deaths": false("failed"), "suspicions": false("suspected")}
+        return {
+            "deaths": count_about_living("failed"),
+            "suspicions": count_about_living("suspected"),
+        }
 
 
 def _summary(values: list[float]) -> dict[str, float | None]:

@@ -51,6 +51,10 @@ def _arguments(given: list[str]) -> argparse.Namespace:
     return parser.parse_args(given)
 
 
+def _parse_experiments(text: str) -> set[str]:
+    return {name for name in text.split(",") if name}
+
+
 def _call(simulator: Path, cell: list[str]) -> dict[str, Any]:
     command = [str(simulator), *cell]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=CELL_SECONDS_MAX)
@@ -80,12 +84,12 @@ def _traces(options: argparse.Namespace) -> dict[str, str]:
     Raises BenchError if the two differ.
     """
     builds = {"release": options.simulator, "debug": options.unoptimized}
-    found = {
+    traces = {
         build: str(_call(path, plan.trace())["results"]["trace"]) for build, path in builds.items()
     }
-    if found["release"] != found["debug"]:
-        raise BenchError(f"the builds live through different histories: {found}")
-    return found
+    if traces["release"] != traces["debug"]:
+        raise BenchError(f"the builds live through different histories: {traces}")
+    return traces
 
 
 def _begin(options: argparse.Namespace) -> dict[str, Any]:
@@ -96,12 +100,12 @@ def _begin(options: argparse.Namespace) -> dict[str, Any]:
     traces = _traces(options)
     if not options.run.exists():
         return {"traces": traces, "cells": [], "missing": []}
-    found = record_file.read_kind(options.run, KIND)
-    if found["traces"] != traces:
-        raise BenchError(f"{options.run} is of another protocol {found['traces']}: name another")
-    again = set(filter(None, options.again.split(",")))
-    cells = [cell for cell in found["cells"] if cell["experiment"] not in again]
-    return {"traces": traces, "cells": cells, "missing": found["missing"]}
+    stored = record_file.read_kind(options.run, KIND)
+    if stored["traces"] != traces:
+        raise BenchError(f"{options.run} is of another protocol {stored['traces']}: name another")
+    again = _parse_experiments(options.again)
+    cells = [cell for cell in stored["cells"] if cell["experiment"] not in again]
+    return {"traces": traces, "cells": cells, "missing": stored["missing"]}
 
 
 def _measure(options: argparse.Namespace, cells: list[list[str]]) -> Iterator[dict[str, Any]]:
@@ -120,12 +124,13 @@ def _measure(options: argparse.Namespace, cells: list[list[str]]) -> Iterator[di
 
 def _run(options: argparse.Namespace) -> Path:
     body = _begin(options)
-    only = set(filter(None, options.only.split(",")))
+    only = _parse_experiments(options.only)
     planned = [cell for cell in plan.cells() if not only or cell[0] in only]
     held = {str(cell["command"]) for cell in body["cells"]}
     missing = [cell for cell in planned if _name(cell) not in held]
     for results in _measure(options, missing[: options.at_most]):
-        body["cells"] += [results] if results else []
+        if results:
+            body["cells"].append(results)
         held = {str(cell["command"]) for cell in body["cells"]}
         body["missing"] = [_name(cell) for cell in planned if _name(cell) not in held]
         record.write(options.run, record.create(KIND, [*COMMAND, options.run.name], 1, body))
@@ -140,13 +145,13 @@ def main(given: list[str]) -> None:
         path = _run(options) if options.run else options.record or record.newest(KIND)
     except BenchError as error:
         raise SystemExit(str(error)) from None
-    found = record_file.read_kind(path, KIND)
-    if options.run and found["missing"]:
+    stored = record_file.read_kind(path, KIND)
+    if options.run and stored["missing"]:
         return
-    print(table.table(found))
+    print(table.table(stored))
     picture = path.with_suffix(".svg")
     if options.run or not picture.exists():
-        curves.draw(found, picture)
+        curves.draw(stored, picture)
     print(f"\ncurves: {picture}")
 
 

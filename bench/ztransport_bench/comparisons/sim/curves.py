@@ -19,10 +19,10 @@ COLOURS = ("#0072b2", "#e69f00", "#009e73", "#cc79a7")  # a colour-blind-safe pa
 PANEL_INCHES = (4.0, 3.0)
 
 
-def _dissemination(axes: Axes, found: record.Record) -> None:
-    largest = max((cell["nodes"] for cell in select(found, "dissemination")), default=0)
+def _dissemination(axes: Axes, simulation: record.Record) -> None:
+    largest = max((cell["nodes"] for cell in select(simulation, "dissemination")), default=0)
     for arm, colour in zip(("reference", "default", "one-shot"), COLOURS, strict=False):
-        for cell in select(found, "dissemination", arm=arm, nodes=largest):
+        for cell in select(simulation, "dissemination", arm=arm, nodes=largest):
             results = cell["results"]
             curve = results["share_by_round"]
             times = [index * results["round_ms"] / 1e3 for index in range(len(curve))]
@@ -46,8 +46,8 @@ def _dissemination(axes: Axes, found: record.Record) -> None:
     axes.legend(fontsize=6, loc="upper left", bbox_to_anchor=(1.0, 1.0))
 
 
-def _detection(axes: Axes, found: record.Record) -> None:
-    cells = sorted(select(found, "detection"), key=lambda cell: cell["nodes"])
+def _detection(axes: Axes, simulation: record.Record) -> None:
+    cells = sorted(select(simulation, "detection"), key=lambda cell: cell["nodes"])
     sizes = [cell["nodes"] for cell in cells]
     for name, colour in zip(("p50", "p99"), COLOURS, strict=False):
         times = [cell["results"]["seconds_to_each"][name] for cell in cells]
@@ -58,9 +58,9 @@ def _detection(axes: Axes, found: record.Record) -> None:
     axes.legend(fontsize=7)
 
 
-def _false_deaths(axes: Axes, found: record.Record) -> None:
+def _false_deaths(axes: Axes, simulation: record.Record) -> None:
     for arm, colour, mark in zip(("default", "plain"), COLOURS, "ox", strict=False):
-        sums = sorted(grid(found, arm).items())
+        sums = sorted(grid(simulation, arm).items())
         shares = [100 * bad / runs for _, (bad, runs) in sums]
         labels = [f"{nodes}/{loss:g}/{starved:g}" for (nodes, loss, starved), _ in sums]
         axes.plot(labels, shares, mark, color=colour, label=arm, markersize=5)
@@ -69,8 +69,8 @@ def _false_deaths(axes: Axes, found: record.Record) -> None:
     axes.legend(fontsize=7)
 
 
-def _bytes(axes: Axes, found: record.Record) -> None:
-    cells = sorted(select(found, "idle"), key=lambda cell: cell["nodes"])
+def _bytes(axes: Axes, simulation: record.Record) -> None:
+    cells = sorted(select(simulation, "idle"), key=lambda cell: cell["nodes"])
     sizes = [cell["nodes"] for cell in cells]
     rates = [cell["results"]["bytes_per_member_second"]["p50"] for cell in cells]
     axes.plot(sizes, rates, "o-", color=COLOURS[0])

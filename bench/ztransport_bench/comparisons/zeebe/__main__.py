@@ -79,7 +79,8 @@ def _measure(options: argparse.Namespace, seed: int) -> record.Record:
 def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> tuple[Samples, float]:
     """Return the samples, and the seconds of Zeebe's warm-up with TLS if that is measured."""
     with open_stage() as stage, ExitStack() as stack, Progress() as progress:
-        real, warmed_s = {}, {}
+        real = {}
+        warmed_s = {}
         for security in sorted({cell.security for cell in chosen}):
             progress(f"warming Zeebe up, {security}")
             real[security] = stack.enter_context(closing(RealPair(stage, security)))
@@ -88,13 +89,13 @@ def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> tuple[Sa
 
         @contextmanager
         def opened(scene: Sequence[Cell], number: int) -> Iterator[rounds.Measure[Cell]]:
-            own = [cell.staged() for cell in scene if cell.contender != REAL]
-            with stage.opened(own, number) as measure_own:
+            our_cells = [cell.staged() for cell in scene if cell.contender != REAL]
+            with stage.opened(our_cells, number) as measure_ours:
 
                 def measure(cell: Cell, seconds: float) -> Sample:
                     if cell.contender == REAL:
                         return real[cell.security].measure(cell.work, seconds)
-                    return measure_own(cell.staged(), seconds)
+                    return measure_ours(cell.staged(), seconds)
 
                 yield measure
 
@@ -111,13 +112,15 @@ def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> tuple[Sa
 
 def _negotiated(samples: Samples) -> str:
     """Describe the TLS parameters that ztransport negotiated. Zeebe does not report its own."""
-    found = {one.negotiated for many in samples.values() for one in many if one.negotiated}
-    return f"ztransport's {', '.join(sorted(found))}" if found else "no TLS"
+    parameters: set[str] = set()
+    for cell_samples in samples.values():
+        parameters |= {sample.negotiated for sample in cell_samples if sample.negotiated}
+    return f"ztransport's {', '.join(sorted(parameters))}" if parameters else "no TLS"
 
 
 def _zeebe_version() -> str:
-    (found,) = Path("target/interop/sources").glob("zeebe-atomix-cluster-*")
-    return found.name.rpartition("-")[2]
+    (folder,) = Path("target/interop/sources").glob("zeebe-atomix-cluster-*")
+    return folder.name.rpartition("-")[2]
 
 
 def _java_version() -> str:
@@ -140,17 +143,18 @@ def _obtain(options: argparse.Namespace, given: list[str]) -> record.Record:
 
 def main(given: list[str]) -> int:
     """Measure or load a record and print its tables; return 2 on failure."""
-    options, begin = _arguments(given), time.monotonic()
+    options = _arguments(given)
+    begin = time.monotonic()
     try:
-        found = _obtain(options, given)
-        print(table.tables(found))
-        for line in table.behind(found):
+        results = _obtain(options, given)
+        print(table.tables(results))
+        for line in table.behind(results):
             print(f"not ahead: {line}")
         if options.page is not None:
             text = options.page.read_text(encoding="utf-8")
-            options.page.write_text(table.page(text, table.overview(found)), encoding="utf-8")
+            options.page.write_text(table.page(text, table.overview(results)), encoding="utf-8")
         if options.show is None:
-            print(f"\nseed {found['seed']}, {time.monotonic() - begin:.0f} s")
+            print(f"\nseed {results['seed']}, {time.monotonic() - begin:.0f} s")
     except (BenchError, OSError, ValueError) as error:
         print(f"ztransport bench zeebe: {error}", file=sys.stderr)
         return 2
