@@ -15,7 +15,7 @@ class Analysis:
         self._summary: Summary | None = None
         self._key: object = None
 
-    def of(self, record: Run | RunDirectory) -> tuple[Run, Summary]:
+    def summarise(self, record: Run | RunDirectory) -> tuple[Run, Summary]:
         """Return a run whose blocks are all measured, and its summary.
 
         The run is marked as complete, so that it is judged as in its final report.
