@@ -142,7 +142,7 @@ def test_the_advice_claims_no_win_that_noise_leaves_open():
         (
             (LARGE, "closed", "plain"),
             {"client_busy_share": 0.99, "server_busy_share": 0.3, "cpu_us": {"generator": 100}},
-            "Limited by the load generator, not the server, at 64 in flight for 64 KiB: plaintext.",
+            "limited by the load generator, not the server, at 64 in flight for 64 KiB: plaintext.",
         ),
     ],
 )
@@ -155,7 +155,7 @@ def test_trouble_is_reported_also_outside_the_table(place, facts, warning):
 def test_a_busy_default_run_that_ended_early_fits_one_screen():
     run = default_run((ECHO, "closed", GATEWAY, scattered(0.7, 1.6)), costs=CPU_US | {"mtls": 160})
     run.manifest["scenario"]["blocks_asked"] = 12
-    run.windows[:] = [window | DISTURBED for window in run.windows]
+    run.windows[:] = [window | DISTURBED | {"server_busy_share": 0.4} for window in run.windows]
     lines = text_of(run).splitlines()
     assert any(line.startswith("Rough: the machine was busy") for line in lines)
     assert any(line.startswith("The time limit ended the run") for line in lines)

@@ -14,6 +14,7 @@ _SIMILAR_FACTOR = 1.25
 """Variants whose shares of lost messages lie within this factor get one figure."""
 _NOTABLE_SHARE = 0.01
 """Below this share, the count says more than a rounded percentage."""
+_BY_CONCURRENCY = "Throughput is limited by concurrency, not CPU time,"
 _STATE_TITLES = {
     terms.OVERLOADED: "Overloaded",
     terms.SATURATED: "Saturated (a full core)",
@@ -21,13 +22,15 @@ _STATE_TITLES = {
 }
 
 
-def troubles(summary: Summary, watched: Sequence[Scene]) -> list[str]:
+def troubles(summary: Summary, watched: Sequence[Scene], *, is_default_run: bool) -> list[str]:
     """Give a sentence to each kind of trouble in the `watched` results, and to all failures."""
     limits = []
     for scene in watched:
         variants_by_limit = defaultdict[str, list[str]](list)
         for costs in scene.costs:
-            if limit := _limit(scene, costs):
+            limit = _limit(scene, costs)
+            # A default run asks for the throughput at fixed concurrencies, and not for the peak.
+            if limit and not (is_default_run and limit == _BY_CONCURRENCY):
                 variants_by_limit[limit].append(costs.variant)
         for limit, variants in variants_by_limit.items():
             limits.append((limit, scene, _variant_names(scene, variants)))
@@ -68,11 +71,11 @@ def _limit(scene: Scene, costs: Costs) -> str:
         return _STATE_TITLES.get(state, state.capitalize())
     limited_by = costs.limited_by or ""
     if metrics.GENERATOR in limited_by and metrics.SERVER in limited_by:
-        return "Limited by the load generator and the server"
+        return "Throughput is limited by the load generator and the server"
     if metrics.GENERATOR in limited_by:
-        return "Limited by the load generator, not the server,"
+        return "Throughput is limited by the load generator, not the server,"
     if limited_by == metrics.IN_FLIGHT:
-        return "Limited by concurrency, not CPU time,"
+        return _BY_CONCURRENCY
     return ""
 
 
