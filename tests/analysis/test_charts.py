@@ -7,9 +7,12 @@ import matplotlib as mpl
 import matplotlib.style
 import pytest
 
+from tests.support.bench_choices import CPU_US, MESH, NGINX, RATE, run_of, summary_of
 from tests.support.bench_runs import WORKLOADS, swept, window
 from ztransport_bench import charts, load
+from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import RunDirectory
+from ztransport_bench.report import drawings, lead_chart
 from ztransport_bench.report.page import render
 
 pytestmark = pytest.mark.slow
@@ -45,3 +48,75 @@ def test_a_users_style_neither_reaches_the_charts_nor_changes(tmp_path):
         figure.savefig(tmp_path / "slide.pdf")
         assert {label.get_fontsize() for label in figure.axes[0].get_xticklabels()} == {10}
     assert (tmp_path / "slide.pdf").read_bytes().startswith(b"%PDF")
+
+
+def texts_of(figure):
+    return "|".join(text.get_text() for text in figure.axes[0].texts)
+
+
+def bars_of(figure):
+    return [bar.get_width() for bars in figure.axes[0].containers for bar in bars]
+
+
+def test_the_leading_chart_has_the_summarys_rows_with_their_paths_and_without_the_control():
+    summary = summary_of(CPU_US | {"plain-twin-1": 100})
+    for figure in (lead_chart.chart(summary), lead_chart.narrow_chart(summary)):
+        assert (
+            "|plaintext|client|gateway|broker|10,000|1.00 ms|100 µs"
+            "|Every hop encrypted"
+            "|TLS in the processes|client|gateway|broker|8,000|1.00 ms ~|125 µs"
+            "|nginx mesh|client|nginx|gateway|nginx|nginx|broker|3,570|1.00 ms ~|280 µs"
+            "|First hop only"
+            "|TLS in the gateway|client|gateway|broker|9,090|1.00 ms ~|110 µs"
+            "|TLS at nginx|client|nginx|gateway|broker|5,880|1.00 ms ~|170 µs"
+            "|plaintext|TLS|mutual TLS|~ is within noise of plaintext."
+        ) in texts_of(figure)
+        throughputs = bars_of(figure)[::3]
+        shares = [length / throughputs[0] for length in throughputs]
+        assert shares == pytest.approx([100 / us for us in (100, 125, 280, 110, 170)], rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("variant", "links"),
+    [
+        ("tls", "=="),
+        ("gateway-tls", "=."),
+        (NGINX, "=.."),
+        (MESH, "=..--."),
+        ("proxy-mtls:relay", ".--.."),
+    ],
+)
+def test_a_path_draws_each_link_by_its_security_from_left_to_right(variant, links):
+    lines = lead_chart.chart(summary_of({"plain": 100, variant: 150})).axes[0].lines
+    # Plaintext is dotted, TLS is one thick line, and mutual TLS is two. The others are rules.
+    symbols = {1: ".", 3: "=", 2: "-"}
+    drawn = [line for line in lines if line.get_linewidth() in symbols]
+    path = drawn[2 : 2 + len(links)]
+    assert "".join(symbols[line.get_linewidth()] for line in path) == links
+    assert all(start < end for start, end in (line.get_xdata() for line in path))
+
+
+def test_a_figure_that_beats_plaintext_by_chance_has_the_mark_and_no_bar():
+    figure = lead_chart.chart(summary_of({"plain": 100, "tls": 99.8}))
+    assert "|TLS in the process|client|gateway|broker|~|1.00 ms ~|~|" in texts_of(figure)
+    assert len(bars_of(figure)) == 4
+
+
+def test_a_saturated_variant_has_that_word_and_no_bar():
+    figure = lead_chart.chart(summary_of({"plain": 100, NGINX: 1_000}))
+    assert "|broker|1,000|saturated|saturated|" in texts_of(figure)
+    assert len(bars_of(figure)) == 4
+
+
+def test_only_a_cluster_that_compares_variants_at_one_rate_has_the_leading_chart(tmp_path):
+    assert lead_chart.chart(summary_of(rates=(RATE, 2 * RATE))) is None
+    assert lead_chart.chart(summary_of(rates=())) is None
+    assert lead_chart.chart(summary_of({"plain": 100, "plain-twin-1": 100})) is None
+    assert lead_chart.chart(load(swept(tmp_path / "run", COSTS, rates=[20_000])).summary()) is None
+
+
+def test_the_leading_chart_comes_before_the_released_ones_and_is_transparent():
+    run = run_of()
+    figures = drawings.by_caption(run, statistics.summarise(run))
+    assert [*figures][:3] == [lead_chart.CAPTION, "Cost at the stated rate", "Throughput"]
+    assert figures[lead_chart.CAPTION].get_facecolor()[3] == 0

@@ -49,7 +49,7 @@ def test_the_result_shows_the_followers_part_and_that_all_brokers_share_a_host()
     for part in ("All 3 brokers share a host", "Followers use 50 %", "A mesh has 5 proxies"):
         assert part in text
     assert not {"behind,", "counted.", "Background"} & {*text.split()}
-    assert '<span class="mtls">mutual TLS</span><b>followers</b>' in page.render(run, summary)
+    assert ">3 brokers</text>" in page.render(run, summary)
 
 
 def test_a_single_broker_has_no_followers_in_its_result():

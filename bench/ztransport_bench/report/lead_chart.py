@@ -17,7 +17,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.patches import FancyBboxPatch
 
-from ztransport_bench.analysis import recorded_cores
+from ztransport_bench.analysis import coverage, recorded_cores
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.analysis.sweep import Sweep, main_sweep
@@ -30,6 +30,7 @@ from ztransport_bench.report import (
     core_notes,
     style,
     summary_tables,
+    summary_warnings,
     words,
 )
 
@@ -165,10 +166,13 @@ def _notes(
         notes.append("Mutual TLS is within noise of TLS.")
     if recorded_cores.broker_count(summary.manifest, sweep.workload) > 1:
         notes.append("The brokers reach each other as the gateway reaches them.")
+    notes += summary_warnings.troubles(summary, scenes)
     notes += conditions.setting(summary)
     notes.append(core_notes.sentences(summary.manifest, scenes))
     if any(scene.rough for scene in scenes):
         notes.append("Other load disturbed the run, so the figures are rough.")
+    elif coverage.machine(summary) == coverage.BUSY:
+        notes.append("The machine was busy.")
     return [note for note in notes if note]
 
 
