@@ -9,18 +9,21 @@ import json
 import os
 import re
 import statistics
-from dataclasses import asdict
+from contextlib import nullcontext
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
 import trio
 
+from tests.support.bench_choices import CPU_US, summary_of
 from tests.support.checks import Finding
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis.record_file import StealMeter
-from ztransport_bench.comparisons import readme, update_docs
+from ztransport_bench.comparisons import readme, second_processor, update_docs
 from ztransport_bench.comparisons.contenders import figure, plan, protocol
 from ztransport_bench.host import cpu
+from ztransport_bench.report import answer
 
 ROOT = Path(__file__).parents[2]
 PAGES = [update_docs.README, *(page.relative_to(ROOT) for page in ROOT.glob("docs/**/*.md"))]
@@ -48,19 +51,64 @@ def test_published_figures_match_the_benchmark_result_file_that_their_page_cites
     assert len(cited) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
 
 
+def test_the_readme_has_at_most_100_lines():
+    assert len(TEXTS[update_docs.README].splitlines()) <= 100
+
+
 @pytest.mark.slow
-def test_a_result_from_arm_fills_only_its_own_section(tmp_path, monkeypatch):
+def test_the_readme_and_its_chart_show_the_summary_of_an_undisturbed_run():
+    (record,) = (ROOT / "bench/records").glob("brief-*")
+    page = TEXTS[update_docs.README]
+    assert f"<!-- costs: {record.relative_to(ROOT)} -->" in page
+    summary = update_docs.summary_of(record)
+    assert summary.disturbed <= 0.1 * summary.windows
+
+    printed = [row[1:] for row in answer.of(summary).sections[0].grid.rows]
+    _, _, *lines = (line for line in page.splitlines() if line.startswith("|"))
+    rows = [[cell.strip() for cell in line.split("|")[2:-1]] for line in lines]
+    assert len(rows) >= 5
+    assert [row for row in rows if row not in printed] == []
+    chart = (ROOT / update_docs._LEAD_CHART).read_text(encoding="utf-8")
+    for throughput, _, median, _, cpu_time in rows:
+        assert [cell for cell in (throughput, median, cpu_time) if f">{cell}<" not in chart] == []
+
+
+@pytest.mark.parametrize(("disturbed", "is_refused"), [(100, False), (101, True)])
+def test_a_default_run_may_have_a_tenth_of_its_windows_disturbed(disturbed, is_refused):
+    summary = replace(summary_of(), disturbed=disturbed, windows=1_000)
+    summary.manifest["environment"]["commit"] = "0123456789"
+    refusal = pytest.raises(SystemExit, match=r"101 of its 1,000 windows .* idle machine")
+    with refusal if is_refused else nullcontext():
+        update_docs._sections_of_run(Path("new"), summary)
+
+
+@pytest.mark.parametrize(
+    ("factor", "advice"),
+    [(1.05, "were similar for CPU time with small messages"), (1.5, "measure")],
+)
+def test_the_advice_on_other_machines_follows_their_ratios(factor, advice):
+    dearer = summary_of(CPU_US | {"tls": factor * CPU_US["tls"]})
+    others = [second_processor.OtherRun(Path("other"), run) for run in (summary_of(), dearer)]
+    text = second_processor.advice(summary_of(), others)
+    assert text.startswith("On 3 processors")
+    assert advice in text
+    assert ("similar for CPU time with small" in text) == (factor < 1.15)
+
+
+@pytest.mark.slow
+def test_a_result_from_arm_joins_those_of_the_other_processors(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    kept = ROOT / "bench/records"
-    (arm := Path("records/extra/arm-2027-01-04")).parent.mkdir(parents=True)
-    arm.symlink_to(next(kept.glob("extra/second-processor-*")))
-    Path("records/brief-1").symlink_to(arm.resolve())
-    instructions = (kept / "README.md").read_text(encoding="utf-8")
+    published = next((ROOT / "bench/records").glob("brief-*"))
+    arm = Path("records/extra/arm-2027-01-04")
+    arm.parent.mkdir(parents=True)
+    for record in (arm, Path("records/brief-1"), Path("records/extra/second-processor-1")):
+        record.symlink_to(published)
     update_docs.PAGE.parent.mkdir(parents=True)
-    update_docs.PAGE.write_text(re.search(r"(?s)```markdown\n(.*?)```", instructions)[1])
+    for page in (update_docs.README, update_docs.PAGE):
+        page.write_text(TEXTS[page], encoding="utf-8")
     update_docs.main([str(arm)])
-    assert f"<!-- arm: {arm} -->\n| Variant " in update_docs.PAGE.read_text(encoding="utf-8")
-    assert list(update_docs.PAGE.parent.iterdir()) == [update_docs.PAGE]
+    assert f"- **B**, `{arm}`, is one " in update_docs.PAGE.read_text(encoding="utf-8")
+    assert "On 3 processors" in update_docs.README.read_text(encoding="utf-8")
 
 
 def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_show(
@@ -73,15 +121,12 @@ def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_s
         update_docs.sections(record)
 
 
-@pytest.mark.parametrize(
-    ("kind", "sentence"), [("contenders", readme.request_rates), ("zeebe", readme.zeebe_rates)]
-)
-def test_the_comparisons_in_the_readme_do_not_depend_on_the_speed_of_the_machine(kind, sentence):
-    found = records.read(next((ROOT / "bench/records").glob(f"{kind}-[0-9]*.json")))
-    before = sentence(found)
+def test_the_ratio_in_the_readme_does_not_depend_on_the_speed_of_the_machine():
+    found = records.read(next((ROOT / "bench/records").glob("contenders-[0-9]*.json")))
+    before = readme.request_rates(found)
     for sample in (one for cell in found["cells"] for one in cell["samples"]):
         sample["seconds"] *= 2
-    assert sentence(found) == before
+    assert readme.request_rates(found) == before
 
 
 @pytest.mark.parametrize(
@@ -112,14 +157,6 @@ def test_the_chart_comparing_transports_shows_every_rate_of_its_record() -> None
     chart = (ROOT / update_docs.CONTENDERS_CHART).read_text(encoding="utf-8")
     assert rates
     assert [rate for rate in rates if f">{rate}<" not in chart] == []
-
-
-def test_the_readmes_chart_shows_rates_of_the_same_record():
-    chart = (ROOT / update_docs._README_CHART).read_text(encoding="utf-8")
-    rates = re.findall(r">([\d.]+ [kMG])<", chart)
-    assert len(rates) > 10
-    table = published_speeds()
-    assert [rate for rate in rates if rate not in table] == []
 
 
 def test_the_rival_that_the_readme_calls_fastest_is_the_fastest():
@@ -166,7 +203,8 @@ def test_a_comparison_with_too_few_rounds_for_an_interval_is_not_published(tmp_p
 def test_every_stored_record_is_cited_by_a_page():
     kept = ROOT / "bench/records"
     stored = [*kept.glob("*.json"), *(one.parent for one in kept.rglob("manifest.json"))]
-    assert sorted(str(one.relative_to(ROOT)) for one in stored) == RECORDS
+    others = re.findall(r"(?m)^- \*\*[B-Z]\*\*, `(\S+)`", TEXTS[update_docs.PAGE])
+    assert sorted(str(one.relative_to(ROOT)) for one in stored) == sorted([*RECORDS, *others])
 
 
 def test_a_table_names_its_failed_checks_and_the_tests_that_may_have_left_out_rows(

@@ -27,7 +27,7 @@ def sentences(
     for scene in (sweep.stated, sweep.closed):
         if scene is None:
             continue
-        added = _added_percent(scene, chosen)
+        added = added_percent(scene, chosen)
         if not added:
             # Without a figure for plaintext, the two may still be compared with each other.
             if saving := _saving(evidence, scene, chosen, subject):
@@ -36,7 +36,7 @@ def sentences(
         text = f"{subject} adds {added}"
         if not is_brief:
             text += " to the servers' CPU time"
-        if rival and (rivals := _added_percent(scene, rival)):
+        if rival and (rivals := added_percent(scene, rival)):
             text += f", and {short_name(sweep, rival)} {rivals}"
         return [_under_load(evidence, scene, text), *_savings_that_bounds_hide(evidence, chosen)]
     return []
@@ -55,7 +55,7 @@ def _savings_that_bounds_hide(evidence: Evidence, chosen: str) -> list[str]:
     return []
 
 
-def _added_percent(scene: Scene, variant: str) -> str:
+def added_percent(scene: Scene, variant: str) -> str:
     """Format what a variant adds to plaintext's CPU time; empty if the run cannot tell."""
     comparison = paired(scene, variant, st.PLAIN, st.SERVER_CPU)
     if comparison is None or scene.obstacle(variant, st.PLAIN):
