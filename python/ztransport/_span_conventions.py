@@ -6,6 +6,8 @@ to keep the old ones by default.
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from opentelemetry.trace import Span, StatusCode
@@ -60,7 +62,8 @@ class Outcome(NamedTuple):
     """The gRPC status code; `None` if it is unknown."""
 
 
-def endpoint(side: str, address: str | None) -> dict[str, str | int]:
+@functools.lru_cache(maxsize=1_024)
+def endpoint(side: str, address: str | None) -> Mapping[str, str | int]:
     """Return the attributes for the address of a ``"server"`` or ``"client"``."""
     text = address or ""
     if text.startswith("unix:"):
