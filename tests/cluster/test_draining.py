@@ -1,14 +1,16 @@
 """A member that drains stays alive, gives way to its replacement, and leaves gracefully."""
 
-from contextlib import AsyncExitStack, asynccontextmanager
+import threading
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 
 import pytest
 import trio
 import trio.testing
 
 import ztransport as zt
-from tests.support.members import join, member, names, open_node, warnings
+from tests.support.members import KEY, QUICK, join, member, names, open_node, warnings
 from tests.support.waiting import HANG_SECONDS, until
+from ztransport import sync
 
 pytestmark = pytest.mark.slow
 
@@ -167,3 +169,51 @@ async def test_g_35_a_replaced_member_ends_without_an_error_before_a_stuck_handl
                 await ended.wait()
         finally:
             released.set()
+
+
+@pytest.mark.parametrize("drainer", ["program", "handler"])
+async def test_g_35_a_handler_that_follows_events_does_not_stall_a_replaced_member(drainer):
+    async def watch(_):
+        begun.set()
+        if drainer == "handler":
+            await old.node.drain(0, cancel=False)
+        async for _ in old.events():
+            pass
+
+    begun = trio.Event()
+    async with pair("gossip") as (ada, old):
+        old.node.handle("watch", watch)
+        await (await ada.node.connect(old.node.address)).send("watch", b"")
+        await begun.wait()
+        if drainer == "program":
+            assert not await old.node.drain(0, cancel=False)
+        async with replaced(old, ada) as ended:
+            await ended.wait()
+
+
+def test_g_35_a_blocking_handler_that_follows_events_does_not_stall_a_replaced_member():
+    def opened(name):
+        node = sync.open_node(
+            "127.0.0.1:0", cluster="tests", node_id=name, tls=None, drain_timeout=0
+        )
+        return stack.enter_context(node)
+
+    def joined(node):
+        options = {"key": KEY, "settings": QUICK, "leave_timeout": 0, "transport": "tcp"}
+        return stack.enter_context(sync.open_cluster(node, seeds=[ada.address], **options))
+
+    def watch(_):
+        for _ in old.events():
+            begun.set()
+
+    begun = threading.Event()
+    with ExitStack() as stack:
+        ada, gate = opened("ada"), opened("gate")
+        seen, old = joined(ada).events(), joined(gate)
+        assert next(seen).member.name == "gate"
+        gate.handle("watch", watch)
+        ada.connect(gate.address).send("watch", b"")
+        assert begun.wait(HANG_SECONDS)
+        assert not gate.drain(0, cancel=False)
+        joined(opened("gate"))
+        assert gate.drain(HANG_SECONDS)

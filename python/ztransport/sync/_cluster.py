@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 
@@ -51,7 +52,9 @@ class KeyRotation(Handle[membership.KeyRotation]):
 class Cluster(Opened[membership.Cluster]):
     """A node's membership of a cluster, until it is closed or its node is."""
 
-    __slots__ = ()
+    __slots__ = ("_handling",)
+
+    _handling: threading.local
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -66,6 +69,7 @@ class Cluster(Opened[membership.Cluster]):
     def events(self) -> MemberEvents:
         """Read the changes of other members: ``for event in cluster.events()``."""
         events = self._loop.call(self._inner.events)
+        events._is_of_handler = getattr(self._handling, "call", None) is not None
         return MemberEvents(self._loop, events.__anext__, events._put_back)
 
     def converged(self) -> None:
@@ -128,4 +132,6 @@ async def _open(
     stack = SharedExitStack()
     inner = await stack.enter_async_context(opened())
     node._stack.push_async_callback(stack.aclose)
-    return Cluster(inner, node._loop, stack)
+    cluster = Cluster(inner, node._loop, stack)
+    cluster._handling = node._handling
+    return cluster
