@@ -8,8 +8,10 @@ import pytest
 from tests.support.bench_runs import manifest, window
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run, RunDirectory
+from ztransport_bench.analysis.sweep import main_sweep
 from ztransport_bench.cli import main
 from ztransport_bench.report import answer, compare, export, page
+from ztransport_bench.report.follower_notes import legend
 
 NAMES = ("plain", "tls", "proxy-sidecars:nginx")
 
@@ -46,10 +48,22 @@ def test_the_result_shows_the_followers_part_and_that_all_brokers_share_a_host()
     row = export.rows(summary)[0]
     assert row["server_cpu_us_per_message"] == pytest.approx(400)
     assert row["followers_us_per_message"] == pytest.approx(200)
-    for part in ("All 3 brokers share a host", "Followers use 50 %", "A mesh has 5 proxies"):
+    for part in ("All 3 brokers share a host", "Brokers 1 and 2 use 50 %", "A mesh has 5 proxies"):
         assert part in text
-    assert not {"behind,", "counted.", "Background"} & {*text.split()}
+    assert not {"behind:", "counted.", "Background"} & {*text.split()}
     assert ">3 brokers</text>" in page.render(run, summary)
+
+
+@pytest.mark.parametrize(
+    ("brokers", "has_servicer", "subject"),
+    [(2, True, "Broker 1 uses"), (3, True, "Brokers 1 and 2 use"), (3, False, "Followers use")],
+)
+def test_only_the_built_in_brokers_are_known_to_be_followers(brokers, has_servicer, subject):
+    run = run_of(brokers)
+    if not has_servicer:
+        del run.manifest["scenario"]["custom"]["handler"]
+    summary = statistics.summarise(run)
+    assert any(line.startswith(subject) for line in legend(summary, main_sweep(summary)))
 
 
 def test_a_single_broker_has_no_followers_in_its_result():
@@ -60,9 +74,10 @@ def test_a_single_broker_has_no_followers_in_its_result():
 @pytest.mark.parametrize(
     ("facts", "warning"),
     [
-        ({"behind": [1, 2]}, "Followers 1 and 2 fall behind"),
+        ({"behind": [1, 2]}, "Brokers 1 and 2 still worked 1 s after the sustained load."),
+        ({"behind": [], "still_working": [0, 1]}, "Brokers 0 and 1 still worked 1 s after"),
         ({"is_whole": False}, "after 100 % of their windows, and that work is not counted"),
-        ({"between_s": (0.001, 0.001, 0.2)}, "leave that out. Much of it is in follower 2."),
+        ({"between_s": (0.001, 0.001, 0.2)}, "leave that out. Much of it is in broker 2."),
     ],
 )
 def test_work_of_followers_that_the_figures_lack_is_named(facts, warning):

@@ -16,8 +16,8 @@ BACKGROUND_SHARE_MIN = 0.5
 class Findings:
     """What a report notes about the followers. They are numbered as in `BENCH_BROKER`."""
 
-    behind: list[int] = field(default_factory=list)
-    """The followers that were still at work after a sustained load."""
+    still_working: list[int] = field(default_factory=list)
+    """The brokers that were still at work after a sustained load. That may include the first."""
     in_background: list[int] = field(default_factory=list)
     """The followers with much of the brokers' CPU time between windows."""
     cut_share: float = 0.0
@@ -29,12 +29,13 @@ def summarise_followers(windows: Sequence[Record]) -> Findings:
     with_followers = [window for window in windows if "followers" in window]
     if not with_followers:
         return Findings()
-    behind: set[int] = set()
+    still_working: set[int] = set()
     for window in with_followers:
-        behind.update(window["followers"].get("behind", ()))
+        facts = window["followers"]
+        still_working.update(facts.get("still_working", facts.get("behind", ())))
     cut_windows = sum(not window["followers"]["is_whole"] for window in with_followers)
     return Findings(
-        behind=sorted(behind),
+        still_working=sorted(still_working),
         in_background=_find_background_workers(with_followers),
         cut_share=cut_windows / len(with_followers),
     )

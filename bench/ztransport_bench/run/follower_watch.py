@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from ztransport_bench.host.cpu import Spent
 from ztransport_bench.host.errors import BenchError, HandlerError
@@ -31,8 +31,6 @@ class Followers:
     """The followers of all variants, on the host of `agent`."""
 
     agent: Agent
-    _idle_ns: dict[str, list[int]] = field(default_factory=dict)
-    """What each of the user's followers uses without load, by `Variant.key`."""
 
     def captured(self, variant: Variant, marker: bytes) -> Captured:
         """List the hops between a tapped variant's brokers, with what their captures show."""
@@ -49,7 +47,6 @@ class Followers:
         They may transform the payload, so the capture looks for a node id. Raises BenchError if a
         broker bypasses the mesh, and HandlerError if no variant could be measured.
         """
-        self._idle_ns[variant.key] = self.agent.idle_followers_ns(variant)
         deadline = time.monotonic() + DIAL_S_MAX
         while time.monotonic() < deadline:
             send()
@@ -75,7 +72,7 @@ class Followers:
     ) -> dict[str, object]:
         """Return the `followers` of a window's record.
 
-        After a sustained load, this takes a while: it watches which followers are still working.
+        After a sustained load, this takes a while: it watches which brokers are still working.
         """
         messages = max(1, result["completed"])
         facts: dict[str, object] = {
@@ -84,9 +81,12 @@ class Followers:
         }
         if between:
             facts["between_cpu_s"] = [round(seconds, 6) for seconds in between.followers_s]
-        idle_ns = self._idle_ns.get(spec.variant.key)
-        if spec.is_sustained and idle_ns:
-            facts["behind"] = sorted(self.agent.working_followers(spec.variant, idle_ns))
+        if spec.is_sustained and spec.work.handler:
+            working = self.agent.working_brokers(spec.variant)
+            facts["still_working"] = working
+            # Earlier releases blame the brokers in "behind", and refuse a 0 there. If broker 0
+            # works on too, it may be the one that lags.
+            facts["behind"] = [] if 0 in working else working
         return facts
 
 
