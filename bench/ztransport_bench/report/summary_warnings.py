@@ -22,15 +22,16 @@ _STATE_TITLES = {
 }
 
 
-def troubles(summary: Summary, watched: Sequence[Scene], *, is_default_run: bool) -> list[str]:
+def troubles(summary: Summary, watched: Sequence[Scene]) -> list[str]:
     """Give a sentence to each kind of trouble in the `watched` results, and to all failures."""
+    # A default run asks for the throughput at fixed concurrencies, and not for the peak.
+    has_fixed_concurrency = bool(summary.scenario.shown)
     limits = []
     for scene in watched:
         variants_by_limit = defaultdict[str, list[str]](list)
         for costs in scene.costs:
             limit = _limit(scene, costs)
-            # A default run asks for the throughput at fixed concurrencies, and not for the peak.
-            if limit and not (is_default_run and limit == _BY_CONCURRENCY):
+            if limit and not (has_fixed_concurrency and limit == _BY_CONCURRENCY):
                 variants_by_limit[limit].append(costs.variant)
         for limit, variants in variants_by_limit.items():
             limits.append((limit, scene, _variant_names(scene, variants)))
