@@ -84,3 +84,14 @@ def test_the_rounds_that_fit_are_spread_over_the_blocks_and_favour_the_lead(monk
     assert max(lead) <= 2 * min(lead)
     # These are shares of the planned rounds after each block's first, which is never dropped.
     assert (sum(lead) - 6) / (6 * 6) > (sum(other) - 6) / (6 * 2)
+
+
+@pytest.mark.parametrize("name", ["brief", "quick"])
+def test_the_reference_adds_no_load_to_the_servers_of_any_variant(name):
+    profile = workloads.profile(name).resolved({})
+    found = dict.fromkeys(profile.workloads, Calibration(5e-4, {}, False, 0.0, least_rate=1e4))
+    schedule = Schedule(profile, found, {work: [2_000] for work in profile.workloads}, 1)
+    references = [place for place in schedule.places() if place.cell.variant == "reference"]
+    assert any(place.cell.rate for place in references)
+    servers = {schedule.asked(place, 1e4).variant for place in references}
+    assert not servers & set(profile.all_variants)
