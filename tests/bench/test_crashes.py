@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ztransport_bench import cli, load
+from ztransport_bench import BenchError, cli, load
 from ztransport_bench.job import Job
 from ztransport_bench.plan.settings import Settings
 from ztransport_bench.plan.variants import VARIANTS
@@ -72,6 +72,37 @@ def test_a_fault_that_ends_the_run_is_no_usage_error_for_a_check(
     assert (code, said in printed) == (expected, bool(flags))
     assert NAMED in errors or "ZeroDivisionError" in errors
     assert cli.main(["report", "run", "--check", "--json"]) == 1
+
+
+def test_an_exception_at_a_start_names_that_start_and_its_variant(capsys):
+    code, printed, errors = run(capsys, "--check", at_start="if is_measured: 1 / 0")
+    assert code == 1
+    assert "by zero (at a start of the variant tls)\n" in errors
+    assert "Check failed: your code raised an exception at a start of the variant tls." in printed
+
+
+def cluster_that_raises_in(name, **settings):
+    at_start = f"assert os.environ['BENCH_VARIANT'] != {name!r}, 'a secret'"
+    Path("shop.py").write_text(SERVER.format(at_start=at_start, in_call="pass"))
+    settings = SHORT | {"pattern": "cluster", "connections": 2, "in_flight": 2} | settings
+    return Job(Settings(handler="shop:handle", **settings), "run")
+
+
+def test_an_unnamed_gateway_tls_that_does_not_start_is_skipped_and_fails_nothing():
+    without = ["plain-twin-1", "mtls", "nginx", "haproxy", "envoy", "relay"]
+    job = cluster_that_raises_in("gateway-tls", variant=(), without=without)
+    manifest = job.run(lambda _: None).manifest
+    assert manifest["complete"]
+    assert not manifest.get("crashes")
+    assert not manifest.get("has_raised")
+    assert "--variant gateway-tls" in manifest["skipped"]["gateway-tls (cluster)"]
+    assert "a secret" not in Path("run/manifest.json").read_text()
+
+
+def test_a_named_gateway_tls_that_does_not_start_stops_the_run():
+    job = cluster_that_raises_in("gateway-tls", variant="gateway-tls")
+    with pytest.raises(BenchError, match=r"a secret \(at a start of the variant gateway-tls\)"):
+        job.run(lambda _: None)
 
 
 def test_an_exception_in_the_trial_stays_a_usage_error(capsys):
