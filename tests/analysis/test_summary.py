@@ -105,7 +105,7 @@ def test_the_advice_for_other_workloads_names_the_dearest_one():
     changes = ((LARGE, "closed", variant, slower(2)) for variant in ("tls", MESH))
     assert (
         "Both also win with 3 brokers, and with 64 KiB messages. But at that size, TLS in the "
-        "processes loses 60 % of the throughput, and the mesh 82 %."
+        "processes loses 60 % of plaintext's throughput, and the mesh 82 %."
     ) in flat(text_of(default_run(*changes)))
 
 
