@@ -82,17 +82,13 @@ def test_a_default_run_may_have_a_tenth_of_its_windows_disturbed(disturbed, is_r
         update_docs._sections_of_run(Path("new"), summary)
 
 
-@pytest.mark.parametrize(
-    ("factor", "advice"),
-    [(1.05, "were similar for CPU time with small messages"), (1.5, "measure")],
-)
-def test_the_advice_on_other_machines_follows_their_ratios(factor, advice):
+@pytest.mark.parametrize(("factor", "spread"), [(1.05, "5.0 %"), (1.5, "50 %")])
+def test_the_advice_on_other_machines_follows_their_ratios(factor, spread):
     dearer = summary_of(CPU_US | {"tls": factor * CPU_US["tls"]})
     others = [second_processor.OtherRun(Path("other"), run) for run in (summary_of(), dearer)]
     text = second_processor.advice(summary_of(), others)
     assert text.startswith("On 3 processor models")
-    assert advice in text
-    assert ("similar for CPU time with small" in text) == (factor < 1.15)
+    assert re.search(rf"CPU time with small messages \((by up to )?{spread}\)", text)
 
 
 @pytest.mark.slow

@@ -137,7 +137,8 @@ def _dearest(summary: Summary, sweep: Sweep, chosen: str, *, follows_large: bool
     opening = words.capitalised(_PHRASES[scene.workload])
     if follows_large and scene.workload == CLUSTER_LARGE:
         opening = "But at that size"
-    text = f"{opening}, {cpu_costs.name(sweep, chosen)} loses {words.percent(loss)} of plaintext's throughput"
+    name = cpu_costs.name(sweep, chosen)
+    text = f"{opening}, {name} loses {words.percent(loss)} of plaintext's throughput"
     rival = cpu_costs.rival_of(sweep, chosen)
     if rival and (rivals_loss := _throughput_loss(scene, rival)):
         text += f", and {cpu_costs.short_name(sweep, rival)} {words.percent(rivals_loss)}"
