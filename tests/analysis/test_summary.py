@@ -73,7 +73,9 @@ def test_each_variant_has_its_throughput_latency_and_cpu_time():
 def test_a_figure_within_noise_is_marked_and_the_legend_bounds_it():
     text = text_of(default_run((ECHO, "closed", GATEWAY, scattered(0.7, 1.6))))
     assert re.fullmatch(r"8,\d{3} ~", row_of(text, "TLS in the gateway")[0])
-    assert re.search(r"~ is within noise of plaintext, but may hide a cost of up to 4\d %", text)
+    assert re.search(
+        r"~ is within noise of plaintext, but throughput may be up to 4\d % worse", text
+    )
 
 
 @pytest.mark.parametrize("blocks", [1, 6])

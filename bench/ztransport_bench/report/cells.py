@@ -25,6 +25,12 @@ from ztransport_bench.report import words
 MARK = "~"
 _LARGE_COST = 0.1
 """The legend names a cost that the mark may hide if it exceeds this share."""
+_METRIC_NAMES = {
+    st.THROUGHPUT: "throughput",
+    st.P50: "the median",
+    st.P90: "p90",
+    st.SERVER_CPU: "CPU time",
+}
 
 
 class Cell(NamedTuple):
@@ -36,6 +42,8 @@ class Cell(NamedTuple):
     """What stands in place of a figure, such as "overloaded"."""
     hidden_cost: float | None = None
     """For a marked result, the most that it may cost as a share; infinite if that is unknown."""
+    metric: str = ""
+    """For a marked result, what it measures."""
 
     @property
     def is_marked(self) -> bool:
@@ -66,7 +74,8 @@ def cell_of(scene: Scene, variant: str, metric: str) -> Cell:
         return Cell(hidden_cost=math.inf) if is_implausible else Cell(figure)
     if is_significant(comparison) and (comparison.ratio.has_verdict or not is_implausible):
         return Cell(figure)
-    return Cell(None if is_implausible else figure, hidden_cost=_worst_cost(comparison))
+    shown = None if is_implausible else figure
+    return Cell(shown, hidden_cost=_worst_cost(comparison), metric=metric)
 
 
 def figure_of(costs: Costs | None, metric: str) -> float | None:
@@ -128,14 +137,15 @@ def _round(value: float) -> str:
 
 def legend(cells: Iterable[Cell], baseline: str) -> str:
     """Explain the mark, and how much it may hide; empty if no cell has it."""
-    hidden_costs = [cell.hidden_cost for cell in cells if cell.hidden_cost is not None]
-    if not hidden_costs:
+    marked = [cell for cell in cells if cell.is_marked]
+    if not marked:
         return ""
     name = words.way(baseline)
-    worst = max(hidden_costs)
-    if math.isinf(worst):
+    worst = max(marked, key=lambda cell: cell.hidden_cost or 0)
+    cost = worst.hidden_cost or 0
+    if math.isinf(cost):
         return f"{MARK} cannot be told from {name} with so few blocks."
-    if worst <= _LARGE_COST:
+    if cost <= _LARGE_COST:
         return f"{MARK} is within noise of {name}."
-    percent = math.ceil(100 * worst)
-    return f"{MARK} is within noise of {name}, but may hide a cost of up to {percent:,} %."
+    doubt = f"{_METRIC_NAMES[worst.metric]} may be up to {math.ceil(100 * cost):,} % worse"
+    return f"{MARK} is within noise of {name}, but {doubt}."
