@@ -102,7 +102,7 @@ def test_without_pytest_benchmark_the_plugin_prints_the_summary_and_fills_junit_
     assert done.returncode == 0, done.stdout
     assert f"{TESTS} passed" in done.stdout
     assert "what encryption costs" in done.stdout
-    assert "on top of plaintext's" in " ".join(done.stdout.split())
+    assert "to the servers' CPU time" in " ".join(done.stdout.split())
     page = re.search(r"^Page: (.*)$", done.stdout, re.MULTILINE)
     assert page is not None
     assert Path(page[1]).is_file()
