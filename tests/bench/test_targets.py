@@ -93,7 +93,7 @@ def test_external_servers_get_only_the_requested_rate_and_no_auth_token_is_recor
         *("--rate", 100, "--blocks", 2, "--seconds", 0.5, "--directory", "run", "--verbose"),
     )
     assert done.returncode == 0, done.stderr
-    assert re.search(r"latency at 100/s\n +median .*\ndirect +\d.*\ntls +\d", done.stdout)
+    assert re.search(r"latency at 100/s\n +median.*\ndirect +\d.*\ntls +\d", done.stdout)
     assert "Use direct (p50 " in done.stdout
     runs = ztransport_bench.load("run")
     assert set(zip(runs["load"], runs["rate_asked"], strict=True)) == {("open", 100)}
