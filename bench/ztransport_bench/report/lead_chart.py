@@ -151,7 +151,7 @@ def _headings(sweep: Sweep, scene: Scene, metric: str) -> tuple[str, str] | None
     if metric == st.P50:
         return "Median latency", f"at {rate} {sweep.noun}\na second"
     if metric == st.SERVER_CPU:
-        return "Server CPU", f"per {sweep.noun.removesuffix('s')},\nat {rate} a second"
+        return "Server CPU", f"per {sweep.singular_noun},\nat {rate} a second"
     return None
 
 

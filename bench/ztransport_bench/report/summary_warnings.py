@@ -50,15 +50,15 @@ def losses(summary: Summary, watched: Sequence[Scene]) -> list[str]:
 
 
 def no_loss(summary: Summary, watched: Sequence[Scene]) -> str:
-    """Say that nothing was lost, as a clause; empty if something was, or nothing was measured."""
+    """Say that nothing was lost; empty if something was, or nothing was measured."""
     has_broken = summary.manifest.get("crashes") or summary.manifest.get("has_raised")
     if has_broken or not watched or losses(summary, watched):
         return ""
-    clause = f"No {main_sweep(summary).noun.removesuffix('s')} failed"
+    clause = f"No {main_sweep(summary).singular_noun} failed"
     for scene in _all_scenes(summary):
         if any(costs.unfinished or costs.rejected for costs in scene.costs):
-            return f"{clause} at these loads (--verbose has others)"
-    return clause
+            return f"{clause} at these loads (--verbose has others)."
+    return f"{clause}."
 
 
 def _all_scenes(summary: Summary) -> list[Scene]:

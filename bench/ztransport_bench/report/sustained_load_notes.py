@@ -50,7 +50,7 @@ def with_background(evidence: Evidence) -> Iterator[str]:
             cpu_time = words.duration(load.tail.server_cpu_us)
             figures.append(f"{cpu_time} with {words.way(variant)} at {load.rate:,.0f}/s")
     if figures:
-        singular_noun = evidence.sweep.noun[:-1]
+        singular_noun = evidence.sweep.singular_noun
         yield (
             "Under sustained load, which includes the background work, the server CPU time for a "
             f"{singular_noun} was {words.listed(figures)}."
