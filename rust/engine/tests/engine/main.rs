@@ -9,6 +9,7 @@ mod handshakes;
 mod members;
 mod messages;
 mod pair;
+mod pauses;
 mod reconnecting;
 mod replacing;
 mod rollout;

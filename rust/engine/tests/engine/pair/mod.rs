@@ -53,16 +53,9 @@ impl Side {
     ) -> Side {
         let mut engine = Engine::new(EngineSettings::default()).unwrap();
         let settings = NodeSettings {
-            cluster: "test".to_owned(),
-            node_id: name.to_owned(),
-            advertise: String::new(),
-            roles: Vec::new(),
             limits,
-            tls,
-            accept: None,
-            dial: None,
             connection_limits,
-            zeebe: ztransport_engine::ZeebeSettings::default(),
+            ..node_settings(name, tls)
         };
         let node = engine.open_node(settings).unwrap();
         Side {
@@ -127,6 +120,22 @@ impl Side {
                 Observed::Event(..) => unreachable!("only peer events are left"),
             })
             .collect()
+    }
+}
+
+/// Returns the settings of a node with default limits.
+pub fn node_settings(name: &str, tls: Option<Arc<tls::Material>>) -> NodeSettings {
+    NodeSettings {
+        cluster: "test".to_owned(),
+        node_id: name.to_owned(),
+        advertise: String::new(),
+        roles: Vec::new(),
+        limits: Limits::default(),
+        tls,
+        accept: None,
+        dial: None,
+        connection_limits: ConnectionLimits::default(),
+        zeebe: ztransport_engine::ZeebeSettings::default(),
     }
 }
 
