@@ -15,6 +15,7 @@ import trio
 from prometheus_client import CollectorRegistry
 
 import ztransport as zt
+from tests.support.addresses import own_loopback
 from tests.support.waiting import until
 from ztransport.metrics import Collector
 
@@ -48,7 +49,7 @@ async def member(name, *seeds, address="127.0.0.1:0", tls=None, **more):
 @asynccontextmanager
 async def crashing_member(name, seed, tls=None):
     """Open a member whose node closes first, so that it announces no leave."""
-    async with AsyncExitStack() as membership, open_node(name, tls=tls) as node:
+    async with AsyncExitStack() as membership, open_node(name, f"{own_loopback()}:0", tls) as node:
         cluster = await membership.enter_async_context(join(node, seed))
         await until(lambda: name in names(seed))
         yield cluster

@@ -6,13 +6,14 @@ import anyio
 import pytest
 
 import ztransport as zt
+from tests.support.addresses import own_loopback
 from tests.support.backends import HANG_SECONDS, AsyncioBackend, every_backend, open_node, pair
 
 
 @every_backend
 @pytest.mark.parametrize("protocol", ["zt/1", "zeebe", "grpc"])
 async def test_a_handler_of_a_draining_node_can_call_dial_and_outlast_a_restart(backend, protocol):
-    def open_stock(address="127.0.0.1:0"):
+    def open_stock(address):
         return open_node(backend, address, protocols=("zt/1", "zeebe", "grpc"))
 
     began, restarted = backend.Event(), backend.Event()
@@ -28,7 +29,7 @@ async def test_a_handler_of_a_draining_node_can_call_dial_and_outlast_a_restart(
 
     async with pair(backend) as (shop, peer), backend.tasks() as tasks:
         shop.handle("order", order)
-        async with open_stock() as stock:
+        async with open_stock(f"{own_loopback()}:0") as stock:
             address = stock.address
             pooled = await shop.connect(address, protocol=protocol)
             tasks.start(call)

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 import ztransport
+from tests.support.addresses import own_loopback
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 from ztransport._log import CLOSED, KINDS_MAX, Log
 
@@ -158,7 +159,7 @@ def test_connect_with_wait_logs_that_the_peer_is_unreachable(
     caplog.set_level(logging.INFO, "ztransport.connections")
 
     async def main() -> None:
-        async with open_node(backend) as server:
+        async with open_node(backend, f"{own_loopback()}:0") as server:
             address = server.address
         async with open_node(backend, None, node_id="client") as client, backend.tasks() as tasks:
             connected = backend.Event()
@@ -174,7 +175,8 @@ def test_connect_with_wait_logs_that_the_peer_is_unreachable(
                 await connected.wait()
 
     backend.run(main)
-    assert any(line.startswith("client: cannot reach 127.0.0.1:") for line in caplog.messages)
+    expected = f"client: cannot reach {own_loopback()}:"
+    assert any(line.startswith(expected) for line in caplog.messages)
 
 
 def test_the_same_library_exception_from_two_call_sites_is_logged_twice(

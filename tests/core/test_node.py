@@ -15,6 +15,7 @@ import pytest
 import trio
 
 import ztransport
+from tests.support.addresses import own_loopback
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 from tests.support.ipv6 import needs_ipv6
 from ztransport import _errors, _ztransport
@@ -303,7 +304,7 @@ async def test_cancelling_the_body_of_open_node_closes_the_node_and_frees_its_po
     opened = backend.Event()
 
     async def hold() -> None:
-        async with open_node(backend) as node:
+        async with open_node(backend, f"{own_loopback()}:0") as node:
             addresses.append(node.address)
             opened.set()
             await backend.sleep_forever()

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import ztransport as zt
+from tests.support.addresses import own_loopback
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
 
 
@@ -79,7 +80,7 @@ async def test_connect_with_wait_retries_until_the_server_listens(
         return 0.0
 
     monkeypatch.setattr(random, "uniform", no_pause)
-    async with open_node(backend) as gone:
+    async with open_node(backend, f"{own_loopback()}:0") as gone:
         address = gone.address
     async with open_node(backend, None, node_id="client") as client, backend.tasks() as tasks:
         found = backend.Event()

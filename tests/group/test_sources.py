@@ -8,6 +8,7 @@ import pytest
 import trio
 
 import ztransport as zt
+from tests.support.addresses import own_loopback
 from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node
 from tests.support.replicas import named, replicas, responders
 from tests.support.tls import config
@@ -187,7 +188,7 @@ async def test_a_connection_is_not_used_before_its_name_is_checked(monkeypatch):
 async def test_calls_without_a_usable_peer_wait_and_then_report_each_peers_error(backend):
     async with (
         open_node(backend, cluster="other") as other,
-        open_node(backend) as down,
+        open_node(backend, f"{own_loopback()}:0") as down,
         open_node(backend, None) as client,
     ):
         down.stop_listening()

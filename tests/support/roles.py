@@ -16,10 +16,12 @@ LOOPBACK = "127.0.0.1:0"
 
 
 @asynccontextmanager
-async def broker(topics: Topics | None = None, **settings: Any) -> AsyncIterator[Broker]:
+async def broker(
+    topics: Topics | None = None, address: str = LOOPBACK, **settings: Any
+) -> AsyncIterator[Broker]:
     """Open a plaintext broker; `settings` go to `open_broker`."""
     chosen: dict[str, Any] = {"cluster": CLUSTER, "node_id": "broker", "tls": None, **settings}
-    async with open_broker(LOOPBACK, topics=topics, **chosen) as opened:
+    async with open_broker(address, topics=topics, **chosen) as opened:
         yield opened
 
 

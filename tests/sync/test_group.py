@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 import ztransport.sync as zt
+from tests.support.addresses import own_loopback
 
 
 def open_node(address="127.0.0.1:0", name="n", **settings):
@@ -108,7 +109,7 @@ def test_sync_streams_carry_lists_of_buffers_with_send_parts_and_receive_parts(n
 
 
 def test_a_port_is_in_use_until_its_node_stops_listening():
-    with open_node(idle="spin") as first:
+    with open_node(f"{own_loopback()}:0", idle="spin") as first:
         with pytest.raises(OSError, match="cannot listen") as raised:
             open_node(first.address)
         assert raised.value.errno == errno.EADDRINUSE
