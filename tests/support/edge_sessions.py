@@ -85,6 +85,9 @@ async def secured_edge(idp: IdentityProvider) -> AsyncIterator[tuple[str, Any]]:
     """Open a TLS edge that requires the provider's tokens. Yield its address and its job broker."""
     authority = idp.authority
     tls = config(authority.issue(LOOPBACK), trust=(authority.certificate_pem,))
+    authentication = Authentication([Tokens(idp.issuer, AUDIENCE, trust=idp.trust)])
+    # Without the provider's keys the edge starts as NOT_SERVING, which a quick client would see.
+    await authentication.check()
     async with roles.broker(tls=tls) as broker:
         jobs = JobBroker(broker.node)
         async with open_edge(
@@ -93,7 +96,7 @@ async def secured_edge(idp: IdentityProvider) -> AsyncIterator[tuple[str, Any]]:
             cluster=roles.CLUSTER,
             node_id="edge",
             tls=tls,
-            authentication=Authentication([Tokens(idp.issuer, AUDIENCE, trust=idp.trust)]),
+            authentication=authentication,
             access=Access((Rule(callers=("worker", "deployer"), calls=("*",)),)),
         ) as edge:
             yield edge.node.address.replace("127.0.0.1", "localhost"), jobs
