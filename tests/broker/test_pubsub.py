@@ -8,6 +8,7 @@ import trio
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.addresses import own_loopback
 from tests.support.waiting import until
 from ztransport.broker import open_broker
 from ztransport.gateway import open_gateway
@@ -116,7 +117,7 @@ async def test_a_lagging_subscriber_finishes_its_backlog_and_holds_a_place_at_th
         stop, topics = trio.Event(), Topics()
 
         async def brokers(task_status):
-            async with roles.broker(drain_timeout=0) as first:
+            async with roles.broker(address=f"{own_loopback()}:0", drain_timeout=0) as first:
                 task_status.started(first.node.address)
                 await stop.wait()
             async with open_broker(first.node.address, topics=topics, **SETTINGS):

@@ -13,6 +13,7 @@ import trio.testing
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.addresses import own_loopback
 from tests.support.edges import JobBroker, ZeebeClient, cluster, edge, failing, in_thread, jobs_of
 from tests.support.waiting import until
 from ztransport.broker import open_broker
@@ -293,7 +294,7 @@ async def test_a_call_is_unavailable_if_its_broker_is_down_and_aborted_if_it_die
 async def test_polls_wait_for_a_broker_that_starts_later() -> None:
     """The edge needs no task per waiting poll, and requests the jobs once the broker is up."""
     settings: dict[str, Any] = {"cluster": roles.CLUSTER, "node_id": "broker", "tls": None}
-    async with open_broker(roles.LOOPBACK, **settings) as first:
+    async with open_broker(f"{own_loopback()}:0", **settings) as first:
         address = first.node.address or ""
     async with edge(address) as (opened, client):
         polls = [client.polling(20_000, job_type=f"{number}") for number in range(300)]

@@ -22,6 +22,7 @@ import trio
 from joserfc.jwk import ECKey
 
 import ztransport as zt
+from tests.support.addresses import free_port
 from tests.support.tls import LOOPBACK, config
 from tests.support.tools import built
 from ztransport.certs import Authority, Leaf
@@ -47,7 +48,7 @@ class IdentityProvider:
     folder: Path
     authority: Authority
     keys: list[dict[str, Any]] = field(default_factory=lambda: [signing_key("first")])
-    port: int = 0
+    port: int = field(default_factory=free_port)
     asked: list[str] = field(default_factory=list)
     """The URL paths that the provider has served since it started."""
 
