@@ -14,12 +14,12 @@ import pytest
 from distributed import Client, Security
 
 import ztransport_bench
+from tests.support.addresses import free_port
 from ztransport import sync
 from ztransport_bench.analysis import histograms
 from ztransport_bench.cluster import client, worker
 from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.proxies import Ports
 
 BIN = Path(sys.executable).parent
 SSHD = shutil.which("sshd", path="/usr/sbin:/usr/local/sbin")
@@ -258,7 +258,7 @@ def ssh_home(tmp_path):
         pytest.skip("no sshd: install openssh-server")
     with suppress(OSError):  # sshd needs this folder when it runs as root
         Path("/run/sshd").mkdir(exist_ok=True)
-    home, port, key = tmp_path / "home", Ports().take(), tmp_path / "key"
+    home, port, key = tmp_path / "home", free_port(), tmp_path / "key"
     (home / ".ssh").mkdir(parents=True)
     subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", key], check=True)
     (home / ".ssh/known_hosts").write_text(
@@ -266,7 +266,7 @@ def ssh_home(tmp_path):
     )
     (home / ".ssh/config").write_text(
         f"Host one two\n HostName 127.0.0.1\n Port {port}\n IdentityFile {key}\n"
-        f"Host down\n HostName 127.0.0.1\n Port {Ports().take()}\n"
+        f"Host down\n HostName 127.0.0.1\n Port {free_port()}\n"
     )
     settings = (
         f"ListenAddress=127.0.0.1:{port}",

@@ -16,6 +16,7 @@ import pytest
 
 import ztransport_bench
 from tests.support import grpc_project
+from tests.support.addresses import free_port
 from tests.support.grpc_project import METHOD, ORDER, command
 from ztransport import certs, sync
 from ztransport_bench import proxies
@@ -23,7 +24,7 @@ from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.job import Job
 from ztransport_bench.plan import settings, targets
-from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy, nginx
+from ztransport_bench.proxies import KINDS, Leg, Proxy, nginx
 from ztransport_bench.report import budget, compare
 from ztransport_bench.run.session import TARGET_CALLS
 
@@ -165,7 +166,7 @@ def test_no_call_fails_when_the_users_nginx_retires_connections(server, files, m
     if "nginx" in MISSING:
         pytest.skip(MISSING["nginx"])
     monkeypatch.setattr(nginx, "GRPC_SETTINGS", ("access_log off", "keepalive_requests 20"))
-    leg = Leg(Ports().take(), server.port, accepts_tls=True, is_grpc=True)
+    leg = Leg(free_port(), server.port, accepts_tls=True, is_grpc=True)
     with Proxy(KINDS["nginx"], TOOLS["nginx"], [leg], files):
         target = f"nginx=https://{leg.listen}?ca=ca.pem"
         runs = ztransport_bench.measure(target=target, in_flight=8, **ORDER, **SHORT)
@@ -230,7 +231,7 @@ def test_a_targets_token_file_is_read_again_for_each_use():
 )
 def test_a_bad_target_is_named_in_one_line_before_anything_is_recorded(server, url, more, pattern):
     Path("wrong.txt").write_text("hush")
-    urls = {"mine": url.format(**vars(server), free=Ports().take())}
+    urls = {"mine": url.format(**vars(server), free=free_port())}
     with pytest.raises(BenchError, match=f"^target mine\\b.*{pattern}") as raised:
         ztransport_bench.measure(target=urls, **{**ORDER, **SHORT, **more})
     assert not re.search("\n|hush", str(raised.value))

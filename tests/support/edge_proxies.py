@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.addresses import free_port
 from tests.support.edge_identities import AUDIENCE
 from tests.support.nginx import portable
 from tests.support.tls import LOOPBACK
@@ -132,9 +132,7 @@ def running(
 
     With an ``issuer``, it uses the documented configuration.
     """
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = str(free.getsockname()[1])
+    port = str(free_port())
     chain, key = authority.issue(LOOPBACK).write(folder, "proxy")
     (folder / "ca.pem").write_bytes(authority.certificate_pem)
     facts = {"chain": str(chain), "key": str(key), "ca": str(folder / "ca.pem")}
