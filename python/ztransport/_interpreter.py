@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import _thread
 import importlib
+import os
 import threading
 import time
 import weakref
 from typing import Final
 
+from ztransport._exit import after_exit_handlers
 from ztransport._ztransport import claim_interpreter
 
 SECOND_INTERPRETER: Final = (
@@ -25,7 +27,7 @@ SECOND_INTERPRETER: Final = (
 THREAD_NAMES: Final = ("ztransport", "ztransport-log", "ztransport-handler", "ztransport-resolver")
 
 BARE_THREADS_SECONDS: Final = 1.0
-"""How long `own_threads` waits for threads that are still starting another."""
+"""The longest wait for threads that are still starting another."""
 
 
 def _is_main() -> bool:
@@ -59,11 +61,22 @@ def bare_thread_token() -> object:
     return token
 
 
-def own_threads() -> list[threading.Thread]:
-    """Wait for the bare threads to end, and return the library's other threads."""
+def _wait_for_bare_threads() -> None:
+    if not _tokens:
+        return  # Every program's exit comes here, perhaps with a mock in place of the clock.
     ends_at = time.monotonic() + BARE_THREADS_SECONDS
     while _tokens and time.monotonic() < ends_at:
         time.sleep(0.001)
+
+
+# Python 3.11.2, for one, crashes if a thread first runs while the interpreter is finalizing.
+after_exit_handlers(_wait_for_bare_threads)
+os.register_at_fork(after_in_child=_tokens.clear)
+
+
+def own_threads() -> list[threading.Thread]:
+    """Wait for the bare threads to end, and return the library's other threads."""
+    _wait_for_bare_threads()
     others = (one for one in threading.enumerate() if one is not threading.current_thread())
     return [one for one in others if one.name in THREAD_NAMES and one.is_alive()]
 

@@ -400,3 +400,36 @@ def test_callers_get_an_error_when_the_loop_dies_and_can_open_another_node(run, 
         assert open_node().connect(sys.argv[1]).request("echo", b"again") == b"again"
     """
     assert "the background loop has died" in run(program)
+
+
+SLOW_THREAD_START = """
+from ztransport import _interpreter
+from ztransport._backends.threads import start_thread
+
+def start_late(thread, start=threading.Thread.start):
+    time.sleep(0.1)
+    start(thread)
+    print("started", flush=True)
+
+threading.Thread.start = start_late
+_interpreter.BARE_THREADS_SECONDS = 3_600
+"""
+
+
+@pytest.mark.parametrize("when", ["begin()", "late.append(begin)"])
+def test_the_interpreter_finalizes_only_after_the_librarys_threads_have_started(run, when):
+    program = f"begin = lambda: start_thread(lambda: None, 'ztransport-resolver')\n{when}"
+    if when != "begin()" and sys.version_info[:2] == (3, 12):
+        pytest.skip("Python 3.12 starts no thread in an exit handler")
+    assert run(SLOW_THREAD_START + program) == "started\n"
+
+
+def test_a_forked_child_does_not_wait_at_exit_for_a_thread_that_its_parent_starts(run):
+    program = """
+import os, warnings
+warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+start_thread(lambda: None, "ztransport-resolver")
+if os.fork():
+    assert os.wait()[1] == 0
+"""
+    assert run(SLOW_THREAD_START + program) == "started\n"
