@@ -12,7 +12,7 @@ use ztransport_engine::{
 };
 use ztransport_proto::{Body, Event, Time};
 
-use crate::pair::{node_settings, raw};
+use crate::pair::{HUNG_SECONDS, node_settings, raw};
 
 const PAUSE: Duration = Duration::from_millis(20);
 /// An empty HTTP/2 SETTINGS frame.
@@ -103,7 +103,7 @@ impl PausedSide {
     }
 
     fn run_until(&mut self, is_done: impl Fn(&PausedSide) -> bool) {
-        let hung_at = Instant::now() + Duration::from_secs(20);
+        let hung_at = Instant::now() + Duration::from_secs(HUNG_SECONDS as u64);
         let mut batch = Batch::new();
         while !is_done(self) {
             assert!(Instant::now() < hung_at, "hung with {:?}", self.events);

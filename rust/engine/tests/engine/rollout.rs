@@ -4,12 +4,11 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use crate::pair::{Observed, Side, drive, leaf, new_ca, raw};
+use crate::pair::{Observed, Side, drive, leaf, new_ca, node_settings, raw};
 use ztransport_engine::{
-    Accept, ConnectionLimits, DialOptions, Dialling, Engine, EngineSettings, Failure, FailureKind,
-    NodeSettings, PeerEvent, PeerKey, Protocol, ZeebeSettings,
+    Accept, DialOptions, Dialling, Engine, EngineSettings, Failure, FailureKind, NodeSettings,
+    PeerEvent, PeerKey, Protocol, ZeebeSettings,
 };
-use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 use ztransport_tls as tls;
 
@@ -17,19 +16,11 @@ const IDENTITY: FailureKind = FailureKind::Tls(tls::ErrorKind::IdentityNotAllowe
 
 fn settings(name: &str, tls: Option<Arc<tls::Material>>) -> NodeSettings {
     NodeSettings {
-        cluster: "test".to_owned(),
-        node_id: name.to_owned(),
-        advertise: String::new(),
-        roles: Vec::new(),
-        limits: Limits::default(),
-        tls,
-        accept: None,
-        dial: None,
-        connection_limits: ConnectionLimits::default(),
         zeebe: ZeebeSettings {
             is_accepted: true,
             ..ZeebeSettings::default()
         },
+        ..node_settings(name, tls)
     }
 }
 

@@ -15,7 +15,7 @@ use ztransport_proto::{Limits, Payload};
 use ztransport_tls as tls;
 
 /// A wait of this length means that the test has hung. It is not an assertion about speed.
-const HUNG_SECONDS: i64 = 20;
+pub const HUNG_SECONDS: i64 = 20;
 
 const LONG: Duration = Duration::from_secs(30);
 
