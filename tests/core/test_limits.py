@@ -1,4 +1,4 @@
-"""Raising one limit raises those that depend on it and were not given."""
+"""Limits take effect, and raising one raises those that depend on it and were not given."""
 
 import dataclasses
 import pickle
@@ -53,3 +53,42 @@ async def test_raising_message_bytes_max_alone_admits_a_message_of_that_size(bac
     async with pair(backend, limits=zt.Limits(message_bytes_max=16 * MIB)) as (server, peer):
         server.handle("size", lambda message: b"%d" % len(message.payload))
         assert int(await peer.request("size", bytes(16 * MIB), timeout=None)) == 16 * MIB
+
+
+@trio_only
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("assembly_grace_ms", 0),
+        ("assembly_bytes_per_second_min", 0),
+        ("output_bytes_high", 0),
+        ("output_bytes_low", 1 << 30),
+        ("overhead_burst", 0),
+        ("overhead_per_second", 0),
+        ("unknown_ids_max", 0),
+        ("write_stall_ms", 0),
+        ("redial_base_ms", 0),
+        ("redial_cap_ms", 0),
+    ],
+)
+async def test_a_limit_that_is_out_of_range_is_refused_by_name(backend, name, value):
+    with pytest.raises(zt.ConfigurationError, match=name):
+        async with open_node(backend, limits=zt.Limits(**{name: value})):
+            pass
+
+
+@trio_only
+async def test_a_small_output_bytes_high_limit_makes_send_nowait_refuse_sooner(backend):
+    async def accepted(limits):
+        async with pair(backend) as (server, _), open_node(backend, limits=limits) as sender:
+            server.handle("s", lambda _: None)
+            peer = await sender.connect(server.address)
+            for count in range(100):
+                try:
+                    peer.send_nowait("s", bytes(100))
+                except zt.WouldBlock:
+                    return count
+            return 100
+
+    small = zt.Limits(output_bytes_high=1_000, output_bytes_low=100)
+    assert await accepted(small) < await accepted(zt.Limits())

@@ -1,5 +1,0 @@
-"""`python -m ztransport.cli`."""
-
-from ztransport.cli import main
-
-main()
