@@ -20,7 +20,8 @@ from ztransport.sync._cluster import Cluster, KeyRotation, MemberEvents, open_cl
 from ztransport.sync._group import Group, open_group
 from ztransport.sync._loop import timeout
 from ztransport.sync._node import Handler, Node, open_node
-from ztransport.sync._peer import Message, Peer, Reply, Stream, Subscription
+from ztransport.sync._peer import Message, Peer, Reply, Stream
+from ztransport.sync._subscription import Subscription
 
 __all__ += (
     "Cluster",

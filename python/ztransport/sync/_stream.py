@@ -1,0 +1,463 @@
+"""Streams of the blocking API."""
+
+from __future__ import annotations
+
+import functools
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext, suppress
+from typing import Any, Self, TypeVar, overload
+
+import ztransport as awaited
+from ztransport._buffers import listed
+from ztransport._core import parts as _parts
+from ztransport._core.parts import PARTS_BYTES_MAX, Unit
+from ztransport._errors import DeadlineExceeded, Error, WouldBlock
+from ztransport._types import Metadata, Payload
+from ztransport.config import check_seconds
+from ztransport.sync._loop import BackgroundLoop, OwnTimeout
+from ztransport.sync._loop import timeout as time_limit
+from ztransport.sync._proxy import Block
+from ztransport.sync._reading import Iterating, Reading, Source, take_in_loop
+
+Pairs = Iterable[tuple[str, bytes]]
+
+Item = TypeVar("Item")
+
+
+class StreamMethods(Block[awaited.Stream]):
+    """All of `Stream` but its ``peer``, whose class opens streams and so imports this module."""
+
+    __slots__ = ("_messages", "_outer_error", "_thread")
+
+    def __init__(self, inner: awaited.Stream, loop: BackgroundLoop) -> None:
+        super().__init__(inner, loop)
+        # An exception that is already being handled is no failure of the stream's user.
+        self._outer_error = sys.exception()
+        self._thread = threading.get_ident()
+        self._messages: Reading[bytes] | None = None
+
+    def __enter__(self) -> Self:
+        """Open the stream at the peer, waiting for a connection if there is none."""
+        self._loop.run(self._inner.__aenter__)
+        return self
+
+    @property
+    def _opened(self) -> awaited.Stream:
+        """The stream in the background loop, opened now unless that has been done."""
+        if not self._inner._is_opened:
+            self._loop.do(self._inner._enter, may_yield=False)
+        return self._inner
+
+    def _open_nowait(self) -> bool:
+        """Open the stream unless that would wait, and return whether it may be used."""
+        if self._inner._is_opened:
+            return True
+        with suppress(DeadlineExceeded), time_limit(0):
+            self._loop.do(self._inner._enter, may_yield=False)
+            return True
+        return False
+
+    def _leave(self, error: BaseException | None) -> None:
+        self._outer_error = None  # Its traceback may refer to the stream.
+        kind = None if error is None else type(error)
+        self._loop.do_close(self._inner.__aexit__, kind, error, None)
+
+    def __iter__(self) -> Self:
+        """Iterate over the peer's messages."""
+        return self
+
+    def __next__(self) -> bytes:
+        """Return the next message. An interrupted call consumes none."""
+        if self._messages is None:
+            self._messages = self._reading(self._inner._next)
+        return self._messages.__next__()
+
+    def batches(self, *, hold: bool = False) -> Iterator[list[bytes]]:
+        """Iterate over lists of the messages that have arrived, which is faster.
+
+        Args:
+            hold: With `True`, only `acknowledge` acknowledges messages, for example once they are
+                stored. The sender continues meanwhile. Closing a stream with held messages resets
+                it. By default, requesting the next list acknowledges the previous one.
+
+        Raises:
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            count = 0
+            for batch in stream.batches(hold=True):
+                print(batch)
+                count += len(batch)
+                stream.acknowledge(count)
+        """
+        return self._reading(functools.partial(self._inner._batch, hold))
+
+    def _reading(self, take: Callable[[], Item | None]) -> Reading[Item]:
+        inner = self._opened
+        return Reading(Source(inner, inner.peer._engine, self._loop, is_shared=False), take)
+
+    @property
+    def subject(self) -> str:
+        """The subject that the stream was opened on."""
+        return self._inner.subject
+
+    @property
+    def payload(self) -> bytes:
+        """The payload that the stream was opened with."""
+        return bytes(self._inner.payload)
+
+    @property
+    def metadata(self) -> dict[str, bytes]:
+        """The metadata that the stream was opened with, as a new dictionary."""
+        return self._inner.metadata
+
+    @property
+    def deadline(self) -> float | None:
+        """The deadline of a gRPC call on the clock of `time.monotonic`, or `None`."""
+        return self._loop.call(lambda: self._inner.deadline)
+
+    def set_headers(self, headers: Metadata | Pairs) -> None:
+        """Set the headers for a gRPC client, which are sent when the handler next waits.
+
+        Args:
+            headers: A mapping, or pairs to repeat a name. Names are lower-case. Values are `bytes`,
+                and must be printable ASCII unless the name ends in ``-bin``.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
+        """
+        self._loop.call(self._inner.set_headers, headers)
+
+    def set_trailers(self, trailers: Metadata | Pairs) -> None:
+        """Set the trailers that a gRPC client gets after the last message.
+
+        Args:
+            trailers: As for `set_headers`.
+
+        Raises:
+            NotSupported: As for `set_headers`.
+        """
+        self._loop.call(self._inner.set_trailers, trailers)
+
+    def send_headers(self, headers: Metadata | Pairs = ()) -> None:
+        """Send these headers, and any that were set before, to a gRPC client now.
+
+        Args:
+            headers: As for `set_headers`. Default: none.
+
+        Raises:
+            NotSupported: As for `set_headers`.
+        """
+        self._loop.call(self._inner.send_headers, headers)
+
+    def set_compression(self, encoding: str | None) -> None:
+        """Compress messages, if the gRPC client accepts that. Call it before the headers are sent.
+
+        Args:
+            encoding: ``"gzip"`` or ``"deflate"``. `None` turns compression off for the next
+                messages.
+
+        Raises:
+            NotSupported: The caller is not a gRPC client.
+        """
+        self._loop.call(self._inner.set_compression, encoding)
+
+    @property
+    def metadata_pairs(self) -> list[tuple[str, bytes]]:
+        """The metadata as pairs, in which a gRPC client may repeat a name."""
+        return self._inner.metadata_pairs
+
+    @property
+    def headers(self) -> tuple[tuple[str, bytes], ...] | None:
+        """A gRPC server's headers; `None` until they have arrived or the call has ended."""
+        return self._inner.headers
+
+    @property
+    def trailers(self) -> tuple[tuple[str, bytes], ...]:
+        """A gRPC server's trailers; empty until the call has ended."""
+        return self._inner.trailers
+
+    def wait_headers(self) -> tuple[tuple[str, bytes], ...]:
+        """Wait for a gRPC server's `headers`, and return them. Call it in the thread that reads."""
+        return self._loop.run(self._inner.wait_headers)
+
+    @property
+    def sent_count(self) -> int:
+        """The number of messages sent so far."""
+        return self._inner.sent_count
+
+    @property
+    def acknowledged_count(self) -> int:
+        """The number of sent messages that the peer has acknowledged."""
+        return self._inner.acknowledged_count
+
+    @property
+    def is_peer_finished(self) -> bool:
+        """Whether the peer has finished its side. Some of its messages may still be unread."""
+        return self._inner.is_peer_finished
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the stream has ended: closed here, reset, lost, or finished by both sides.
+
+        Messages that arrived before that may still be unread.
+        """
+        return self._inner.is_closed
+
+    @property
+    def is_closed_by_peer(self) -> bool:
+        """Whether the peer has finished its side or closed the stream, and was not lost or failed.
+
+        It is false if the peer has left the stream through an exception or a cancellation.
+        """
+        return self._inner.is_closed_by_peer
+
+    def reset(self, error: Exception) -> None:
+        """Abort the stream.
+
+        Args:
+            error: The peer gets it as if a handler had raised it.
+
+        Example::
+
+            stream.reset(zt.Rejected(413, "the upload is too long"))
+        """
+        self._loop.call(self._inner.reset, error)
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether this node has begun its graceful shutdown."""
+        return self._loop.call(lambda: self._inner.is_draining)
+
+    def wait_draining(self) -> None:
+        """Wait until this node begins its graceful shutdown.
+
+        A handler that would run forever can then return, instead of being cut off after
+        ``drain_timeout``.
+        """
+        self._loop.run(self._inner.wait_draining)
+
+    def forward(self, sink: Self) -> None:
+        """Send the peer's messages on another stream, until the peer finishes.
+
+        A message is taken only when ``sink`` accepts it, so a slow sink costs no extra memory. The
+        messages are held, as with ``batches(hold=True)``.
+
+        Args:
+            sink: The stream to send on. It is not finished afterwards.
+
+        Raises:
+            Error: As for reading this stream, or for `send` on ``sink``.
+        """
+        self._loop.run(self._opened.forward, sink._opened)
+
+    def send(self, payload: Payload, *, timeout: float | None = None) -> None:
+        """Send a message, waiting for credit if necessary.
+
+        If it times out, it has sent nothing, and the stream stays usable.
+
+        Args:
+            payload: The message, as `bytes` or another buffer.
+            timeout: Seconds to wait for credit. Default: `None`, which waits forever.
+
+        Raises:
+            DeadlineExceeded: The message was not queued within ``timeout``.
+            LimitExceeded: The message is larger than the peer accepts.
+            Closed: This side has finished or closed the stream.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            stream.send(b"hello", timeout=10)
+        """
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        inner = self._inner
+        if not inner._is_opened:
+            with nullcontext() if timeout is None else time_limit(max(timeout, 0.0)):
+                self._loop.do(inner._enter, may_yield=False)
+        if inner.peer._engine.call(inner._send, payload) is not True:
+            with OwnTimeout(timeout) as left:
+                self._loop.do(inner.send, payload, timeout=left)
+
+    def send_many(self, payloads: Iterable[Payload]) -> None:
+        """Send messages in order, waiting for credit as needed.
+
+        It has no timeout. If it fails or is interrupted, it may have sent the first messages.
+
+        Args:
+            payloads: The messages, each `bytes` or another buffer.
+
+        Raises:
+            Error: As for `send`.
+        """
+        self._loop.do(self._opened.send_many, listed(payloads))
+
+    def send_parts(self, parts: Iterable[Payload]) -> None:
+        """Send contiguous buffers of any size as one unit, for the peer's `receive_parts`.
+
+        They are copied piece by piece as credit arrives, so leave them unchanged until this
+        returns. Units of several threads are sent one after another. If it fails or is interrupted
+        after it has begun to send, it resets the stream.
+
+        Args:
+            parts: The buffers, such as a header and a NumPy array.
+
+        Raises:
+            BufferError: A part is not contiguous.
+            LimitExceeded: There are more than 1,048,576 parts.
+            ConfigurationError: Another message was sent on the stream in the middle of the unit.
+            Error: As for `send`.
+
+        Example::
+
+            stream.send_parts([b"header", bytes(1_000)])
+        """
+        # Consume a generator in the calling thread, because it may block and must not stall the
+        # background loop.
+        items = _parts.listed(parts)
+        del parts
+        try:
+            self._loop.run(self._opened.send_parts, items)
+        except Exception:
+            items.clear()  # The traceback holds this list, and must not hold the buffers.
+            raise
+
+    @overload
+    def receive_parts(self, *, bytes_max: int = ...) -> list[bytearray] | None: ...
+    @overload
+    def receive_parts(
+        self, *, bytes_max: int = ..., allocate: Callable[[int], Item]
+    ) -> list[Item] | None: ...
+    def receive_parts(
+        self, *, bytes_max: int = PARTS_BYTES_MAX, allocate: Callable[[int], Any] = bytearray
+    ) -> list[Any] | None:
+        """Return the next unit of `send_parts`, or `None` if the peer has finished.
+
+        If it fails or is interrupted after the unit has begun to arrive, it resets the stream.
+
+        Args:
+            bytes_max: The maximum size of all parts together. Default: 64 MiB.
+            allocate: A function that is called with the size of each part in order, and returns a
+                writable buffer of exactly that size. It runs in the background thread, and must not
+                block. Default: `bytearray`.
+
+        Raises:
+            LimitExceeded: The parts exceed ``bytes_max``. Nothing was allocated.
+            ProtocolError: The peer did not use `send_parts`, or finished in the middle of a unit.
+            ConfigurationError: ``allocate`` returned a buffer that does not fit.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+        """
+        unit = Unit(self._opened)
+        receive = functools.partial(unit.receive, bytes_max, allocate)
+        try:
+            return take_in_loop(self._loop, receive, lambda _: unit.put_back())
+        except BaseException:
+            if allocate is not bytearray:
+                # The loop writes to the program's buffers until it has seen the interruption.
+                with suppress(Error):
+                    self._loop.call(lambda: None)
+            raise
+
+    def send_nowait(self, payload: Payload) -> None:
+        """Send a message without waiting.
+
+        Args:
+            payload: The message, as `bytes` or another buffer.
+
+        Raises:
+            WouldBlock: There is no credit. Nothing was sent.
+            Error: As for `Stream.send`.
+        """
+        if not self._open_nowait():
+            raise WouldBlock("the stream has no connection or credit to open: call wait_room")
+        self._loop.do(self._inner.send_nowait, payload)
+
+    def send_many_nowait(self, payloads: Sequence[Payload]) -> int:
+        """Send messages in order while there is credit, and return how many were sent.
+
+        If some are left, `Stream.wait_room` waits for more credit.
+
+        Args:
+            payloads: A list of messages, each `bytes` or another buffer.
+
+        Raises:
+            Error: As for `Stream.send`.
+        """
+        if not self._open_nowait():
+            return 0
+        return self._loop.call(self._inner.send_many_nowait, listed(payloads))
+
+    def wait_room(self) -> None:
+        """Wait until there is credit again after a send that would have blocked."""
+        self._loop.run(self._opened.wait_room)
+
+    def acknowledge(self, count: int) -> None:
+        """Acknowledge ``count`` messages, counted from the first of the stream.
+
+        Use it with ``batches(hold=True)``. The peer is notified immediately, unless the stream has
+        ended.
+
+        Args:
+            count: The total so far. Repeating a count has no effect.
+
+        Raises:
+            ConfigurationError: Fewer messages were received.
+        """
+        self._loop.do(self._opened.acknowledge, count)
+
+    def acknowledged(self, count: int) -> None:
+        """Wait until the peer has acknowledged the first ``count`` messages.
+
+        Args:
+            count: The total so far. `sent_count` waits for all that were sent.
+
+        Raises:
+            Closed: The stream has ended with fewer acknowledged.
+            ConnectionLost: The connection has ended.
+            Error: The peer has reset the stream with this error.
+
+        Example::
+
+            stream.send_many([b"one", b"two"])
+            stream.acknowledged(stream.sent_count)
+        """
+        self._loop.run(self._opened.acknowledged, count)
+
+    def acknowledgements(self) -> Iterator[int]:
+        """Iterate over the peer's acknowledged count each time it increases.
+
+        It ends when both sides have finished and every message is acknowledged.
+        """
+        counts = self._opened.acknowledgements()
+
+        def put_back(count: int) -> None:
+            if counts._count == count:  # Otherwise another thread has got a later count.
+                counts._count -= 1
+
+        return Iterating(self._loop, counts.__anext__, put_back)
+
+    def finish(self) -> None:
+        """End this side's direction. The peer can keep sending."""
+        self._loop.do(self._opened.finish)
+
+    def close(self) -> None:
+        """Close the stream as the end of its block does, also during exception handling.
+
+        An exception that was already being handled when the stream was opened does not count.
+        It never waits. Call `finish` first, or messages that are still under way may be lost.
+        A finished stream keeps its slot until the handler ends or sends more, so `reset` a watch.
+        """
+        error = sys.exception()
+        if error is None or error is self._outer_error:
+            self._leave(None)
+            return
+        self._outer_error = None
+        is_own = self._thread == threading.get_ident()
+        self._loop.do_close(self._inner._end, error, is_own)
