@@ -160,9 +160,6 @@ pub struct Settings {
     pub sync_interval_ms: u32,
     /// Time for which dead and departed members stay in the view: 1,000 to 24 h.
     pub remember_ms: u32,
-    /// Whether the member advertises, compares and relays key fingerprints. The simulators turn it
-    /// off to model members of releases that have none.
-    pub key_fingerprints: bool,
 }
 
 impl Default for Settings {
@@ -190,7 +187,6 @@ impl Default for Settings {
             reconnect_interval_ms: 10_000,
             sync_interval_ms: 500,
             remember_ms: TIME_MS_CEILING,
-            key_fingerprints: true,
         }
     }
 }

@@ -27,7 +27,8 @@ pub const GOSSIP_ONLY: u64 = 16;
 /// The mark of a connection for gossip that the acceptor may list in place of its dialer (W-98).
 pub const STAND_IN: u64 = 32;
 
-/// The capability bits that this side sets on every connection.
+/// The capability bits that this side sets on every connection. It assumes them of every peer, but a
+/// peer of 0.14.0 uses an extension only if it sees the bit.
 const CAPABILITIES: u64 = BYTE_CREDIT | LAZY_ACK | STREAM_REFUSAL | LATE_GOSSIP;
 
 /// The local node's identity and limits, which it advertises in HELLO.
@@ -142,7 +143,6 @@ impl Hello {
         Window {
             count: self.subject_window_count,
             bytes: self.shares().flow(),
-            has_byte_credit: self.has_byte_credit(),
         }
     }
 
@@ -153,12 +153,7 @@ impl Hello {
         Window {
             count: self.stream_window_count,
             bytes: self.shares().flow(),
-            has_byte_credit: self.has_byte_credit(),
         }
-    }
-
-    pub(crate) const fn has_byte_credit(&self) -> bool {
-        self.capabilities & BYTE_CREDIT != 0
     }
 
     /// Decodes the body of a HELLO frame. Unknown fields are skipped. The versions, cluster and

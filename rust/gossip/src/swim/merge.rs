@@ -69,12 +69,6 @@ impl Node {
     /// Merges an `alive` message. It may describe a new member, a restart of a known member under a
     /// new id, or a known member with a higher incarnation number.
     pub(super) fn merge_description(&mut self, origin: Origin, description: &Description<'_>) {
-        let description = &Description {
-            fingerprint: description
-                .fingerprint
-                .filter(|_| self.settings.key_fingerprints),
-            ..*description
-        };
         let sid = description.sid;
         if sid == self.sid {
             return self.on_claim_about_self(origin, description.incarnation, State::Alive);
@@ -109,7 +103,7 @@ impl Node {
             return;
         }
         let newer = description.version > record.profile.version;
-        // The stored copy may have come through a member that dropped its fingerprint (G-63).
+        // The stored copy may have come through a relay that dropped its fingerprint (G-63).
         let completes = description.version == record.profile.version
             && description.fingerprint.is_some()
             && record.profile.fingerprint.is_none();

@@ -103,7 +103,7 @@ impl Node {
         self.join.expedite(now);
         self.update_description(now, |profile| {
             (profile.installed, profile.ready) = (epoch, epoch.wrapping_sub(1));
-            profile.fingerprint = profile.fingerprint.and(fingerprint);
+            profile.fingerprint = fingerprint;
         });
         self.tick_rotation(now);
         Ok(())
@@ -115,8 +115,8 @@ impl Node {
         self.keyring.oldest() != self.keyring.newest()
     }
 
-    /// Compares this member's newest key with what another member advertises. If either of them
-    /// has no fingerprints, equal epochs count as equal keys.
+    /// Compares this member's newest key with what another member advertises. Without a
+    /// fingerprint, as from the public codec, equal epochs count as equal keys.
     fn compare_keys(&self, other: &Description<'_>) -> KeyMatch {
         let own = self.profile();
         if other.installed != own.installed {
@@ -250,23 +250,13 @@ impl Node {
         }
     }
 
-    /// Makes an observer leave once the others are about to discard its key (G-65). Members without
-    /// fingerprints wait for observers too, so for them it leaves as soon as all have the next key.
+    /// Makes an observer leave once the others are about to discard its key (G-65).
     pub(super) fn leave_if_key_is_lost(&mut self, now: Time) {
         if !self.is_sealed() || self.leave_by.is_some() || !self.profile().is_observer() {
             return;
         }
         let next = self.keyring.newest().wrapping_add(1);
-        let (mut has_begun, mut is_ready, mut only_waits_for_observers) = (false, false, true);
-        for (_, record) in self.participants() {
-            let profile = &record.profile;
-            let has_next = profile.installed == next;
-            has_begun |= has_next;
-            is_ready |= profile.ready == next;
-            only_waits_for_observers &=
-                !record.state.is_present() || (has_next && profile.reach & REACH_FINGERPRINT == 0);
-        }
-        if is_ready || (has_begun && only_waits_for_observers) {
+        if (self.participants()).any(|(_, record)| record.profile.ready == next) {
             self.report_end(EventKind::KeyRetired);
             self.leave(now);
         }

@@ -62,8 +62,8 @@ pub struct Description<'a> {
     pub name: &'a str,
     /// The key-value pairs that the member's application advertises.
     pub properties: Properties<'a>,
-    /// The fingerprint of the cluster key of the epoch `installed`. Members of older releases have
-    /// none, and drop it from the descriptions that they relay.
+    /// The fingerprint of the cluster key of the epoch `installed`. The public codec writes
+    /// none.
     pub fingerprint: Option<u64>,
 }
 

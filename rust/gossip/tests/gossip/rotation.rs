@@ -193,15 +193,6 @@ fn formed(nodes: Vec<Node>) -> TestCluster {
     cluster
 }
 
-/// A member that behaves like a release without fingerprints.
-fn older(number: u8) -> Node {
-    let settings = Settings {
-        key_fingerprints: false,
-        ..Settings::default()
-    };
-    Node::new(settings, &identity(number, key(1)), Time::ZERO).expect("a member")
-}
-
 fn observer(number: u8) -> Node {
     let mut identity = identity(number, key(1));
     identity.properties = Properties::encode([(OBSERVER_PROPERTY, "")]).expect("one property");
@@ -292,17 +283,6 @@ fn g_63_a_rotation_finishes_when_the_member_with_another_key_leaves() {
     cluster.nodes[1].leave(cluster.now);
     cluster.run(5_000);
     assert!(!cluster.nodes[0].rotation().in_progress);
-}
-
-#[test]
-fn g_63_older_members_take_part_and_are_judged_by_their_epoch() {
-    let mut cluster = formed(vec![older(1), node(2), older(3), node(4)]);
-    give(&mut cluster, &[RIGHT; 3]);
-    cluster.run(5_000);
-    assert_eq!(*cluster.nodes[1].rotation().laggards, ["member 4".into()]);
-    give(&mut cluster, &[RIGHT; 4]);
-    cluster.run(10_000);
-    assert_rotated(&cluster);
 }
 
 #[test]
@@ -489,18 +469,16 @@ fn g_65_an_observer_does_not_end_the_join_of_the_member_that_it_watches() {
 
 #[test]
 fn g_65_a_rotation_passes_over_an_observer_which_then_leaves_and_reports_why() {
-    for member in [node, older] {
-        let mut cluster = formed(vec![member(1), member(2), observer(3)]);
-        give(&mut cluster, &[RIGHT]);
-        cluster.run(5_000);
-        assert!(!cluster.nodes[2].is_departed(), "its key is still in use");
-        give(&mut cluster, &[RIGHT; 2]);
-        cluster.run(10_000);
-        let mut observer = cluster.nodes.remove(2);
-        assert!(event_kinds(&mut observer).contains(&EventKind::KeyRetired));
-        assert_rotated(&cluster);
-        let view = cluster.nodes[0].view();
-        let record = view.find(observer.sid()).and_then(|slot| view.get(slot));
-        assert_eq!(record.map(|record| record.state), Some(State::Left));
-    }
+    let mut cluster = formed(vec![node(1), node(2), observer(3)]);
+    give(&mut cluster, &[RIGHT]);
+    cluster.run(5_000);
+    assert!(!cluster.nodes[2].is_departed(), "its key is still in use");
+    give(&mut cluster, &[RIGHT; 2]);
+    cluster.run(10_000);
+    let mut observer = cluster.nodes.remove(2);
+    assert!(event_kinds(&mut observer).contains(&EventKind::KeyRetired));
+    assert_rotated(&cluster);
+    let view = cluster.nodes[0].view();
+    let record = view.find(observer.sid()).and_then(|slot| view.get(slot));
+    assert_eq!(record.map(|record| record.state), Some(State::Left));
 }

@@ -304,8 +304,7 @@ impl Connection {
         };
         stream.received.is_listed = false;
         let is_open = !stream.peer_ended && !stream.reset_sent;
-        let is_understood = self.peer.has_byte_credit() || stream.received.is_settled();
-        if stream.demand != Demand::Unreported || !is_open || !is_understood {
+        if stream.demand != Demand::Unreported || !is_open {
             return;
         }
         if stream.opening_end > self.output.sent() {
@@ -323,7 +322,6 @@ impl Connection {
         let window = self.settings.limits.stream_window();
         if let Some(stream) = self.streams.get_mut(id)
             && !stream.reset_sent
-            && (self.peer.has_byte_credit() || stream.received.is_useful_to_legacy_peer())
             && let Some(total) = stream.received.report(window, &mut self.held_locally)
         {
             self.put_credit(0, id, total);

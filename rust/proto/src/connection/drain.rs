@@ -25,7 +25,6 @@ use crate::error::{Error, Reason};
 use crate::event::{Body, Event, SendError};
 use crate::fault::FaultCode;
 use crate::frame::{Header, Kind, LAST, read_reason, reason_body};
-use crate::hello::LATE_GOSSIP;
 use crate::stream::Stream;
 use crate::table::Phase;
 
@@ -93,10 +92,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether the peer has sent GOAWAY, and still accepts gossip (W-99).
+    /// Whether the peer has sent GOAWAY, after which it accepts only gossip (W-99).
     #[must_use]
     pub fn takes_late_gossip(&self) -> bool {
-        self.refusal == Some(SendError::GoingAway) && self.peer.capabilities & LATE_GOSSIP != 0
+        self.refusal == Some(SendError::GoingAway)
     }
 
     /// Sends a one-way message on the subject of gossip, even after the peer's GOAWAY (W-99).

@@ -8,7 +8,6 @@ use super::input::Frame;
 use crate::error::Error;
 use crate::event::Event;
 use crate::frame::{Header, Kind, LAZY};
-use crate::hello::LAZY_ACK;
 
 /// The sender's queue must hold this many times what a reader may consume without a CREDIT frame.
 /// A reader reports at half its window, so these are four windows.
@@ -19,8 +18,7 @@ impl Connection {
     /// `bytes_max` bytes holds several of its windows, and withdraws the permission otherwise.
     pub fn permit_lazy(&mut self, id: u64, count_max: u64, bytes_max: u64) {
         let delayed = self.peer.stream_window().unreported_max();
-        let is_permitted = self.peer.capabilities & LAZY_ACK != 0
-            && count_max / REPORTS_PER_QUEUE_MIN >= delayed.count
+        let is_permitted = count_max / REPORTS_PER_QUEUE_MIN >= delayed.count
             && bytes_max / REPORTS_PER_QUEUE_MIN >= delayed.bytes;
         if !self.is_closed()
             && let Some(stream) = self.streams.get_mut(id)

@@ -91,9 +91,6 @@ pub struct Connection {
     reports: Reports,
     /// The rate limit for streams that the peer resets before the application could serve them.
     resets: Overhead,
-    /// The rate limit for the stream resets that we could avoid by reading the stream to its end.
-    /// It applies to older peers, which count every reset as flooding (W-39).
-    optional_resets: Overhead,
     liveness: Liveness,
     progress: progress::Progress,
     blocking: Blocking,
@@ -105,12 +102,6 @@ pub struct Connection {
     /// The number of STREAM_RESET and CREDIT frames that arrived after their stream had closed.
     late_frames: u64,
 }
-
-/// The burst and rate of avoidable stream resets that we send to an older peer, one without the
-/// capability `BYTE_CREDIT`. Such a peer counts every reset as flooding, so both values are a
-/// fraction of what it tolerates, which leaves the rest for unavoidable resets.
-const OPTIONAL_RESETS_BURST: u32 = 200;
-const OPTIONAL_RESETS_PER_SECOND: u32 = 10;
 
 impl Connection {
     /// Creates the state of a connection that was established at `now`. A dialer queues its preface
@@ -164,7 +155,6 @@ impl Connection {
                 limits.overhead_per_second,
                 now,
             ),
-            optional_resets: Overhead::new(OPTIONAL_RESETS_BURST, OPTIONAL_RESETS_PER_SECOND, now),
             liveness: Liveness::new(role, limits, min_rate, now),
             blocking: Blocking::default(),
             pending: Vec::new(),

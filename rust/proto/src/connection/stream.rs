@@ -11,7 +11,6 @@ use crate::event::{Body, Event, SendError};
 use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Flow, Limit, cost};
 use crate::frame::{Header, Kind, LAST, METADATA, REFUSED, read_reason, reason_body};
-use crate::hello::STREAM_REFUSAL;
 use crate::limits::FRAGMENT_BYTES_MAX;
 use crate::request::Admission;
 use crate::send_queues::message_fields;
@@ -298,10 +297,9 @@ impl Connection {
     }
 
     /// Like [`stream_reset`](Self::stream_reset), for a stream of the peer that has caused no work.
-    /// The peer learns that a retry is safe, if it understands that (W-97).
+    /// The peer learns that a retry is safe (W-97).
     pub fn stream_refuse(&mut self, id: u64, code: FaultCode, text: &str) {
-        let is_refusal = self.peer.capabilities & STREAM_REFUSAL != 0
-            && self.streams.is_theirs(id)
+        let is_refusal = self.streams.is_theirs(id)
             && (self.streams.get_mut(id)).is_some_and(|stream| stream.sent.count() == 0);
         self.put_reset(id, if is_refusal { REFUSED } else { 0 }, code, text);
     }
@@ -324,17 +322,6 @@ impl Connection {
         let header = Header::new(Kind::StreamReset, flags, 0, id);
         self.put_last(header, reason_body(code, text));
         self.settle_stream(id);
-    }
-
-    /// Whether a stream may be reset now instead of being read to its end.
-    ///
-    /// An older peer, without the capability `BYTE_CREDIT`, counts every reset of a stream that we
-    /// opened as flooding. Those resets are therefore rate-limited, and a result of `true` uses up
-    /// one of them (W-39).
-    pub fn spend_optional_reset(&mut self, now: Time, id: u64) -> bool {
-        self.peer.has_byte_credit()
-            || self.streams.is_theirs(id)
-            || self.optional_resets.spend(now, 0)
     }
 
     /// Queues STREAM_END or STREAM_RESET after the stream's messages. Returns whether the frame

@@ -51,9 +51,6 @@ const MESSAGE_OVERHEAD_BYTES: u64 = 256;
 /// A subject or stream with at most this many bytes in flight has priority over bulk transfers in
 /// the connection's byte budget.
 const SMALL_FLOW_BYTES_MAX: u64 = 8 * 1024;
-/// An older peer, without the capability `BYTE_CREDIT`, counts a CREDIT frame as flooding if it
-/// frees no more than this many bytes and acknowledges no new message (W-31).
-const LEGACY_CREDIT_BYTES: u64 = 4 * 1024;
 /// The longest time for which a stream acknowledgement is delayed, in order to batch it with later
 /// ones (W-38).
 pub(crate) const ACKNOWLEDGEMENT_DELAY_MS: u64 = 25;

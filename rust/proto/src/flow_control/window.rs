@@ -3,10 +3,7 @@
 //! Both numbers in a CREDIT frame are cumulative, so that credits can be repeated or merged without
 //! changing their meaning.
 
-use super::{
-    Claim, Held, LEGACY_CREDIT_BYTES, MESSAGE_OVERHEAD_BYTES, Need, Shares, WINDOW_BYTES_INITIAL,
-    cost,
-};
+use super::{Claim, Held, MESSAGE_OVERHEAD_BYTES, Need, Shares, WINDOW_BYTES_INITIAL, cost};
 use crate::limits::Limits;
 
 /// A flow-control window: the most that one subject or stream may have in flight.
@@ -16,9 +13,6 @@ pub struct Window {
     pub count: u32,
     /// The maximum total size of the messages in flight, in bytes, including metadata.
     pub bytes: u64,
-    /// Whether the receiver can return credit for a stream's bytes independently of its message
-    /// count, which it advertises as the capability `BYTE_CREDIT`.
-    pub has_byte_credit: bool,
 }
 
 impl Window {
@@ -39,7 +33,6 @@ impl Limits {
         Window {
             count: self.request_window_count,
             bytes: self.shares().messages(),
-            has_byte_credit: true,
         }
     }
 
@@ -50,7 +43,6 @@ impl Limits {
         Window {
             count: self.subject_window_count,
             bytes: self.shares().flow(),
-            has_byte_credit: true,
         }
     }
 
@@ -61,7 +53,6 @@ impl Limits {
         Window {
             count: self.stream_window_count,
             bytes: self.shares().flow(),
-            has_byte_credit: true,
         }
     }
 }
@@ -114,7 +105,7 @@ impl ByteWindow {
     fn fits(&self, last: &Total, past: &Total, bytes: usize, max: Window) -> bool {
         let count = last.count - past.count;
         let held = last.bytes - past.bytes;
-        let is_lone = count == 0 || held == 0 && max.has_byte_credit;
+        let is_lone = count == 0 || held == 0;
         count < u64::from(max.count) && (held + bytes as u64 <= self.bytes || is_lone)
     }
 
@@ -339,13 +330,6 @@ impl Receiver {
             .reaches_credit_threshold(&self.received, &self.reported, max)
     }
 
-    /// Whether the next CREDIT frame would free enough that an older peer, without the capability
-    /// `BYTE_CREDIT`, does not count it as flooding.
-    #[must_use]
-    pub(crate) fn is_useful_to_legacy_peer(&self) -> bool {
-        self.owes_count() || self.released.bytes - self.reported.bytes > LEGACY_CREDIT_BYTES
-    }
-
     /// Records that credit is being sent for everything that the application has consumed. Returns
     /// the cumulative counts for the CREDIT frame, or `None` if they are unchanged since the last.
     pub(crate) fn report(&mut self, max: Window, held: &mut Held) -> Option<Total> {
@@ -368,7 +352,6 @@ mod tests {
     const WINDOW: Window = Window {
         count: 4,
         bytes: SHARES.flow(),
-        has_byte_credit: true,
     };
     const START: usize = WINDOW_BYTES_INITIAL as usize;
 
@@ -449,17 +432,6 @@ mod tests {
         let mut ends = Ends::default();
         assert!(ends.send(1));
         assert_eq!(ends.consume(0, 1), Some(0));
-        let legacy = Window {
-            has_byte_credit: false,
-            ..WINDOW
-        };
-        let need = ends.sender.need(4 * START, legacy, true, false);
-        assert_eq!(
-            need,
-            Need::Window {
-                must_send_blocked: true
-            }
-        );
         assert!(ends.send(4 * START));
     }
 

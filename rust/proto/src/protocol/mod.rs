@@ -612,13 +612,6 @@ impl Codec {
         per_protocol!(self, codec => codec.await_stream(id), (), codec.await_stream(id));
     }
 
-    /// Whether a stream may be reset now instead of being read to its end. Older ZT/1 peers count
-    /// resets as flooding, so these are rate-limited, and a result of `true` uses up one (W-39).
-    pub fn spend_optional_reset(&mut self, now: Time, id: u64) -> bool {
-        self.zt()
-            .is_none_or(|codec| codec.spend_optional_reset(now, id))
-    }
-
     /// Sends a stream's pending credit now, without the usual batching.
     pub fn flush_credit_stream(&mut self, id: u64) {
         if let Some(codec) = self.zt() {

@@ -170,12 +170,10 @@ mod tests {
     use super::*;
 
     const WIDE: Window = Window {
-        has_byte_credit: true,
         count: 10,
         bytes: 1_000,
     };
     const NARROW: Window = Window {
-        has_byte_credit: true,
         count: 2,
         bytes: 100,
     };

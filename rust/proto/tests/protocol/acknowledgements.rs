@@ -1,9 +1,9 @@
 //! Tests of stream acknowledgements, flow-control credit for a stream's bytes, and stream resets.
 
-use ztransport_proto::frame::{Kind, LAST, LAZY, PREFACE, credit_body};
-use ztransport_proto::{Body, Event, FaultCode, Limits, Role, Time};
+use ztransport_proto::frame::LAZY;
+use ztransport_proto::{Body, Event, FaultCode, Limits};
 
-use crate::support::{End, Pair, frame, hello_frame, pattern, raw_frame, settings};
+use crate::support::{Pair, pattern, raw_frame};
 
 /// Makes the dialer open a stream and send messages of the given `sizes`. Returns the stream's id.
 fn upload(pair: &mut Pair, sizes: &[usize]) -> u64 {
@@ -89,53 +89,6 @@ fn w_39_streams_that_the_application_had_time_to_serve_may_be_reset_at_any_rate(
         pair.exchange();
     }
     assert_eq!(pair.acceptor.take_events().len(), 10_000);
-}
-
-#[test]
-fn w_31_an_older_peer_gets_no_credit_frame_that_frees_at_most_4_kib_and_no_message() {
-    let mut hello = hello_frame(&settings("old", Limits::default()));
-    let field = hello.windows(4).rposition(|field| field == [12, 0, 8, 0]);
-    hello[field.unwrap() + 4] = 0;
-    let (mut end, id) = (
-        End::new(Role::Acceptor, settings("new", Limits::default())),
-        0x1_0001,
-    );
-    let input = [
-        PREFACE.to_vec(),
-        hello,
-        frame(Kind::Subject, 0, 1, 0, b"rows"),
-        frame(Kind::StreamOpen, LAST, 1, id, b""),
-        frame(Kind::StreamData, LAST, 0, id, &pattern(4_096)).repeat(2),
-        frame(Kind::Blocked, 0, 0, 0, b""),
-    ];
-    end.read(Time::ZERO, &input.concat()).unwrap();
-    end.write(Time::ZERO);
-    for expected in [
-        Vec::new(),
-        frame(Kind::Credit, 0, 0, id, &credit_body(0, 8_192)),
-    ] {
-        end.connection.release_stream(id, 0, 4_096);
-        end.connection.await_stream(id);
-        assert_eq!(end.write(Time::ZERO), expected);
-    }
-}
-
-#[test]
-fn w_39_avoidable_stream_resets_are_rate_limited_only_when_sent_to_an_older_peer() {
-    for (capability, expected) in [(0, [200, 10]), (1, [5_000, 5_000])] {
-        let mut hello = hello_frame(&settings("peer", Limits::default()));
-        let field = hello.windows(4).rposition(|field| field == [12, 0, 8, 0]);
-        hello[field.unwrap() + 4] = capability;
-        let own = settings("new", Limits::default());
-        let mut dialer = End::new(Role::Dialer, own).connection;
-        (dialer.handle_input(Time::ZERO, &hello, &mut Vec::new(), usize::MAX)).unwrap();
-        let allowed = [0, 1_000].map(|millis| {
-            let now = Time::ZERO.after_millis(millis);
-            let granted = (0..5_000).filter(|_| dialer.spend_optional_reset(now, 0x1_0001));
-            granted.count()
-        });
-        assert_eq!(allowed, expected);
-    }
 }
 
 /// Returns a pair whose acceptor has finished the one message of a stream, and that stream. The
@@ -239,21 +192,11 @@ fn w_96_a_reader_learns_that_laziness_has_ended() {
 }
 
 #[test]
-fn w_96_an_older_peer_is_sent_no_lazy_frame() {
-    let mut hello = hello_frame(&settings("old", Limits::default()));
-    let field = hello.windows(4).rposition(|field| field == [12, 0, 8, 0]);
-    hello[field.unwrap() + 4] = 1;
-    let mut end = End::new(Role::Acceptor, settings("new", Limits::default()));
-    let input = [
-        PREFACE.to_vec(),
-        hello,
-        frame(Kind::Subject, 0, 1, 0, b"rows"),
-        frame(Kind::StreamOpen, LAST, 1, 0x1_0001, b""),
-    ];
-    end.read(Time::ZERO, &input.concat()).unwrap();
-    end.write(Time::ZERO);
-    end.connection.permit_lazy(0x1_0001, u64::MAX, u64::MAX);
-    assert_eq!(end.write(Time::ZERO), []);
+fn w_96_hello_advertises_the_extensions_that_a_peer_of_0_14_0_looks_for() {
+    let pair = Pair::with_subject(Limits::default());
+    for end in [&pair.dialer, &pair.acceptor] {
+        assert_eq!(end.connection.peer().unwrap().capabilities & 0b1111, 0b1111);
+    }
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Draining: a graceful shutdown loses no call or one-way message.
 
 use ztransport_proto::frame::{Kind, LAST};
-use ztransport_proto::hello::{GOSSIP_ONLY, LATE_GOSSIP, STAND_IN};
+use ztransport_proto::hello::{GOSSIP_ONLY, STAND_IN};
 use ztransport_proto::{Body, Connection, Event, FaultCode, Limits, Role, SendError, Time};
 
-use crate::support::{End, Pair, connected_with_subject, frame, hello_frame, pattern, settings};
+use crate::support::{End, Pair, connected_with_subject, frame, pattern, settings};
 
 fn send_goaway(pair: &mut Pair) {
     pair.dialer.connection.goaway(FaultCode::ShuttingDown, "");
@@ -142,16 +142,4 @@ fn w_99_only_gossip_follows_goaway_and_it_never_counts_as_unconfirmed() {
     let events = pair.acceptor.take_events();
     assert!(matches!(events[..], [_, Event::Send { .. }]), "{events:?}");
     assert!(pair.acceptor.connection.is_drained());
-}
-
-#[test]
-fn w_99_a_peer_without_the_capability_gets_no_gossip_after_its_goaway() {
-    let mut hello = hello_frame(&settings("old", Limits::default()));
-    let tag = hello.windows(4).rposition(|bytes| bytes == [12, 0, 8, 0]);
-    hello[tag.unwrap() + 4] &= !(LATE_GOSSIP as u8);
-    let goaway = frame(Kind::GoAway, 0, 0, 0, &[5, 0]);
-    let mut end = End::new(Role::Dialer, settings("new", Limits::default()));
-    end.read(Time::ZERO, &[hello, goaway].concat()).unwrap();
-    end.write(Time::ZERO);
-    assert_eq!(send_gossip(&mut end), Err(SendError::GoingAway));
 }

@@ -2,12 +2,9 @@
 
 use ztransport_proto::fault::Retry;
 use ztransport_proto::frame::{Kind, LAST, REFUSED};
-use ztransport_proto::hello::STREAM_REFUSAL;
 use ztransport_proto::{Body, Event, FaultCode, Limits, Role, SendError, Time};
 
-use crate::support::{
-    End, Pair, connected_with_subject, frame, hello_frame, minimum_limits, pattern, settings, whole,
-};
+use crate::support::{End, Pair, connected_with_subject, frame, minimum_limits, pattern, whole};
 
 /// Returns two connected ends with one stream that the dialer has opened, and that stream's id.
 fn opened(limits: Limits) -> (Pair, u64) {
@@ -405,23 +402,6 @@ fn w_97_the_opener_of_a_stream_cannot_refuse_it() {
     let reset = frame(Kind::StreamReset, REFUSED, 0, id, &[5, 0]);
     pair.acceptor.read(pair.now, &reset).unwrap();
     assert_eq!(retry_of_reset(&mut pair.acceptor), Retry::Unknown);
-}
-
-#[test]
-fn w_97_a_peer_without_the_capability_gets_a_reset_without_the_flag() {
-    let mut hello = hello_frame(&settings("old", Limits::default()));
-    let tag = hello.windows(4).rposition(|bytes| bytes == [12, 0, 8, 0]);
-    hello[tag.unwrap() + 4] &= !(STREAM_REFUSAL as u8);
-    let mut end = End::new(Role::Dialer, settings("new", Limits::default()));
-    let id = 0x1_0000;
-    let subject = frame(Kind::Subject, 0, 1, 0, b"s");
-    let open = frame(Kind::StreamOpen, LAST, 1, id, b"");
-    end.read(Time::ZERO, &[hello, subject, open].concat())
-        .unwrap();
-    end.write(Time::ZERO);
-    end.connection.stream_refuse(id, FaultCode::Overloaded, "");
-    let reset = frame(Kind::StreamReset, 0, 0, id, &[5, 0]);
-    assert_eq!(end.write(Time::ZERO), reset);
 }
 
 #[test]

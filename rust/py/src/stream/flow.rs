@@ -203,7 +203,6 @@ impl StreamCore {
         if !has_failed && self.state.lock().ended {
             self.finish_sending(py)?;
         }
-        let has_failed = !self.avoid_reset(py, has_failed)? && has_failed;
         let unfinished = self.state.with(|state| {
             // A call to a gRPC server that is still running is cancelled when the application
             // closes the stream, because the server may never send anything again.
@@ -229,26 +228,6 @@ impl StreamCore {
         // Grant credit, so that a peer that is blocked can send its next message. When that
         // arrives, we reset the stream, which shows the peer that nobody reads it.
         self.report_demand(py)
-    }
-
-    /// Peers that run ztransport 0.1.0 disconnect after too many stream resets. If one more would
-    /// be too many, this discards the unread messages and acknowledges them instead, as that
-    /// release's readers do. Returns whether it did so.
-    fn avoid_reset(&self, py: Python<'_>, has_failed: bool) -> PyResult<bool> {
-        let optional = self.state.with(|state| {
-            let can_end = (state.finished || state.ended) && !state.ledger.is_holding();
-            let would_reset = has_failed || !state.chunks.is_empty();
-            state.key.filter(|_| can_end && would_reset)
-        });
-        let Some((connection, id)) = optional else {
-            return Ok(false);
-        };
-        if (self.engine()).with(py, |core| core.engine.spend_optional_reset(connection, id))? {
-            return Ok(false);
-        }
-        self.finish_sending(py)?;
-        while let Some(_unread) = self.state.with(|state| state.take(py, false)) {}
-        Ok(true)
     }
 
     /// Wakes all tasks that wait on a failed stream: for acknowledgements, credit and messages.

@@ -177,13 +177,12 @@ fn restart(simulation: &mut Simulation, index: u32) {
     }
 }
 
-/// Restarts a node, at times as an older release. It starts with the newest key, or with the one
-/// before and then rotates while it joins.
+/// Restarts a node. It starts with the newest key, or with the one before and then rotates while it
+/// joins.
 fn replace_process(simulation: &mut Simulation, index: u32) {
     let Simulation { world, rollout, .. } = simulation;
     let sealing = rollout.sealing(world.below(2) == 0);
-    let key_fingerprints = world.below(4) != 0;
-    world.restart_with(index, &seeds(), sealing, key_fingerprints);
+    world.restart_with(index, &seeds(), sealing);
     rollout.give_key(world, index);
 }
 

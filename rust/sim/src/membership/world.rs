@@ -159,26 +159,17 @@ impl World {
     /// Restarts a node's process as a new member with the same name, which knows no one and joins
     /// through `seeds`.
     pub fn restart(&mut self, index: u32, seeds: &[Address]) {
-        self.restart_with(index, seeds, self.protection.sealing(), true);
+        self.restart_with(index, seeds, self.protection.sealing());
     }
 
-    /// Restarts a node with a given key, and without `key_fingerprints` as an older release.
-    pub fn restart_with(
-        &mut self,
-        index: u32,
-        seeds: &[Address],
-        sealing: Sealing,
-        key_fingerprints: bool,
-    ) {
+    /// Restarts a node with a given key.
+    pub fn restart_with(&mut self, index: u32, seeds: &[Address], sealing: Sealing) {
         let generation = self.nodes[index as usize].generation + 1;
         let identity = Identity {
             sealing,
             ..self.identity(index, generation)
         };
-        let settings = Settings {
-            key_fingerprints,
-            ..self.settings.clone()
-        };
+        let settings = self.settings.clone();
         let mut node = Node::new(settings, &identity, self.now).expect("settings in range");
         node.join(self.now, seeds).expect("few seeds, and not left");
         let entry = &mut self.nodes[index as usize];

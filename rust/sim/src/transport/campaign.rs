@@ -142,8 +142,7 @@ impl Campaign {
 fn from_json(value: &Value) -> Option<Campaign> {
     let map = |name: &str| value.get(name)?.as_object();
     let coverage = map("marks")?.iter();
-    // Files written by older versions have no "rules" key, so it is optional.
-    let invariants = map("rules").into_iter().flatten();
+    let invariants = map("rules")?.iter();
     let violations = map("broken")?.iter();
     Some(Campaign {
         next_seed: value.get("next_seed")?.as_u64()?,

@@ -1,6 +1,6 @@
 //! An exhaustive model check of key rotation, running the production code. Three processes install
-//! a key, also twice, mistyped or while joining; start with only the old or the new one; run an
-//! older release; leave, crash, return and are wrongly declared dead. Messages may be reordered,
+//! a key, also twice, mistyped or while joining; start with only the old or the new one; leave,
+//! crash, return and are wrongly declared dead. Messages may be reordered,
 //! duplicated, delayed or lost, and reach any member that has their key.
 
 use std::collections::HashMap;
@@ -72,8 +72,6 @@ struct Launch {
     key: Key,
     /// The key that it is given first if it starts with the old one.
     given: Key,
-    /// Whether it runs a release without fingerprints.
-    is_older: bool,
     /// Whether it has seeds, and no member table has arrived.
     is_joining: bool,
 }
@@ -170,12 +168,8 @@ fn identity(scenario: Scenario, process_id: usize, key: Key) -> Identity {
 
 fn new_node(scenario: Scenario, process_id: usize, key: Key, table: Table) -> Node {
     let launch = scenario.launches[process_id];
-    let settings = Settings {
-        key_fingerprints: !launch.is_older,
-        ..Settings::default()
-    };
     let identity = identity(scenario, process_id, key);
-    let mut node = Node::with_view(settings, &identity, table, NOW).expect("a member");
+    let mut node = Node::with_view(Settings::default(), &identity, table, NOW).expect("a member");
     if !launch.is_joining {
         node.join(NOW, &[]).expect("no seeds");
     }

@@ -355,7 +355,6 @@ const fn launch(name: &'static str, key: Key) -> Launch {
         name,
         key,
         given: Key::New,
-        is_older: false,
         is_joining: false,
     }
 }
@@ -373,12 +372,6 @@ const JOINING: Launch = Launch {
     is_joining: true,
     ..OLD
 };
-const OLDER: Launch = Launch {
-    is_older: true,
-    ..B
-};
-
-/// Scenarios with three members, one of which leaves or crashes during the key rotation.
 const ONE_LEAVES: Scenario = scenario(&[A, B, OLD], 3, (0, 0, 1));
 const ONE_CRASHES: Scenario = scenario(&[A, B, OLD], 3, (0, 1, 0));
 /// Scenarios in which a member joins with only the old or only the new key, while a member may
@@ -391,10 +384,8 @@ const OLD_KEY_RESTARTS: Scenario = scenario(&[A, OLD, OLD], 2, (0, 1, 0));
 const NEW_KEY_RESTARTS: Scenario = scenario(&[A, B, OLD, NEW], 3, (0, 1, 0));
 /// A scenario in which a live member is wrongly declared dead during the key rotation.
 const FALSE_DEATH: Scenario = scenario(&[A, B], 2, (1, 0, 0));
-/// Scenarios in which a member is given a wrong key, which is corrected once it sees the mismatch.
-/// In the second, an older release relays descriptions without their fingerprints.
+/// A scenario in which a member is given a wrong key, which is corrected once it sees the mismatch.
 const WRONG_KEY: Scenario = scenario(&[A, B, MISTYPED], 3, (0, 1, 0));
-const WRONG_KEY_AND_OLDER: Scenario = scenario(&[A, OLDER, MISTYPED], 3, (0, 0, 0));
 /// A scenario in which a member is given the new key before, during or after its join.
 const ROTATES_WHILE_JOINING: Scenario = scenario(&[A, B, JOINING], 2, (0, 0, 0));
 
@@ -411,7 +402,6 @@ fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
         (NEW_KEY_RESTARTS, 180_000),
         (FALSE_DEATH, 30_000),
         (WRONG_KEY, 1_000),
-        (WRONG_KEY_AND_OLDER, 1_000),
         (ROTATES_WHILE_JOINING, 1_000),
     ] {
         let states = explore(InjectedBug::None, scenario)
@@ -421,20 +411,6 @@ fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
             "too few states were explored: {states}"
         );
     }
-}
-
-#[test]
-#[ignore = "model checker; `make test-all` runs it"]
-fn g_63_a_wrong_key_splits_members_that_compare_only_epochs() {
-    const BOTH_OLDER: &[Launch] = &[
-        OLDER,
-        Launch {
-            is_older: true,
-            ..MISTYPED
-        },
-    ];
-    let found = explore(InjectedBug::None, scenario(BOTH_OLDER, 2, (0, 0, 0)));
-    assert!(found.is_err(), "the model check finds the split");
 }
 
 #[test]
