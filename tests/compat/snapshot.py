@@ -1,7 +1,8 @@
 """Reads api.jsonl, and adds a release to it: `python -m tests.compat.snapshot`.
 
 Each line has a `name`, the version `since` which it holds, and what programs may rely on. A name
-gets another line when a release promises more, such as a new parameter. No line is ever removed.
+gets another line when a release promises more, such as a new parameter. A line is removed only
+with an upgrade step in the changelog.
 
 New lines come from the API reference, from the commands' help and from the packages' extras.
 """

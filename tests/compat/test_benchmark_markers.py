@@ -1,4 +1,4 @@
-"""A marker that leaves the workload or the variant open collects the cases of release 0.5.0.
+"""A marker that leaves the workload or the variant open collects the same cases in every release.
 
 A user's assertions apply to each case, so a new one could fail their tests. A new workload or
 variant must therefore run only when it is named.

@@ -1,6 +1,7 @@
-"""Programs that users could have written for a release keep working. Never adapt these programs.
+"""Programs that follow the manual of 0.14.0 keep working.
 
-They check results, exception types, JSON keys and exit codes, and no wording.
+They check results, exception types, JSON keys and exit codes, and no wording. Change one only by an
+upgrade step of the changelog.
 """
 
 import os
@@ -12,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-PROGRAMS = sorted(Path(__file__).parent.glob("programs-*/*.py"))
+PROGRAMS = sorted(Path(__file__).parent.glob("programs/*.py"))
 SETTINGS = ("ZTRANSPORT_", "ZEEBE_", "CAMUNDA_")
 TIMEOUT_S = 240
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: f"{path.parent.name}/{path.stem}")
-def test_a_program_written_for_a_release_still_succeeds(program, tmp_path_factory):
+@pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: path.stem)
+def test_a_program_that_follows_the_manual_succeeds(program, tmp_path_factory):
     variables = {name: one for name, one in os.environ.items() if not name.startswith(SETTINGS)}
     variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), variables["PATH"]])
     log = tmp_path_factory.mktemp("log") / "output"

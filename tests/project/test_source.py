@@ -61,7 +61,7 @@ def test_a_test_that_expects_an_error_names_its_class():
         r"raises\((\w+\.)*(Error|Exception|BaseException)\b.*\):( +#.*)?$", re.MULTILINE
     )
     texts = tree.texts(".py").items()
-    own = re.compile(r"tests/(?!compat/programs-)")  # A release's programs are never adapted.
+    own = re.compile(r"tests/(?!compat/programs/)")  # These are written as users write them.
     assert not [name for name, text in texts if own.match(name) and pattern.search(text)]
 
 
