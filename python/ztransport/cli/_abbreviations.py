@@ -1,7 +1,7 @@
-"""Abbreviated options, which the server commands of release 0.1.0 accepted.
+"""Abbreviated options of the server commands.
 
-An abbreviation is resolved among the options of that release, so newer options cannot make it
-ambiguous or change its meaning.
+An abbreviation is resolved among a fixed list of options, so newer options cannot make it ambiguous
+or change its meaning.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _logger = logging.getLogger("ztransport")
 
 def written_out(command: str, table: Sequence[Setting], arguments: Sequence[str]) -> list[str]:
     """Return the arguments with abbreviated options in full, and warn about each."""
-    released = [f"--{name}" for name in _OPTIONS.get(command, "").split()]
+    candidates = [f"--{name}" for name in _OPTIONS.get(command, "").split()]
     takes_value = {one.flag: one.kind is not FLAG for one in table}
     takes_value |= {"--help": False, "--help-all": False}
     result: list[str] = []
@@ -42,7 +42,7 @@ def written_out(command: str, table: Sequence[Setting], arguments: Sequence[str]
     for argument in arguments:
         option, equals, value = argument.partition("=")
         if not is_value and option not in takes_value and option.startswith("--"):
-            option = _completed(option, released)
+            option = _completed(option, candidates)
         is_value = not is_value and not equals and takes_value.get(option, False)
         result.append(option + equals + value)
     return result
