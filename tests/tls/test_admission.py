@@ -3,14 +3,10 @@
 import pytest
 
 import ztransport as zt
-from tests.support.backends import CLUSTER, TrioBackend, open_node
+from tests.support.backends import TrioBackend, open_node
 from tests.support.openssl import needs_openssl, shell
 from tests.support.tls import LOOPBACK, config
-from tests.support.waiting import until
-from ztransport.broker import open_broker
 from ztransport.certs import create_authority
-from ztransport.gateway import open_gateway
-from ztransport.pubsub import publish, subscribe
 
 BOUND_IDS = {"node_identities": {"*": "{node_id}.example"}}
 REQUIRED = {"client_auth": "required"}
@@ -92,45 +88,6 @@ async def test_a_listener_warns_if_plaintext_bypasses_required_certificates(
     tls = config(authority.issue(LOOPBACK), **settings)
     async with open_node(TrioBackend(), tls=tls, accept=accept):
         assert ['use accept="tls"' in one for one in caplog.messages] == is_wide * [True]
-
-
-def named(authority, name, **settings):
-    tls = config(authority.issue([f"{name}.example", "127.0.0.1"]), **settings)
-    return {"cluster": CLUSTER, "node_id": name, "tls": tls}
-
-
-@pytest.mark.parametrize("patterns", [[], ["!old.example"], ["**"]])
-async def test_a_broker_warns_if_it_binds_node_ids_without_grants(authority, caplog, patterns):
-    settings = named(authority, "b0", allowed_identities=patterns, **BOUND_IDS)
-    async with open_broker("127.0.0.1:0", **settings):
-        assert caplog.text.count('only gateways with allowed_identities=["GATEWAY"]') == 1
-
-
-async def test_clients_cannot_take_places_at_a_broker_that_admits_only_gateways(authority, caplog):
-    only_gateways = named(authority, "b0", allowed_identities=["gate.example"], **BOUND_IDS)
-    gate, intern = named(authority, "gate", **BOUND_IDS), named(authority, "intern")
-    async with (
-        open_broker("127.0.0.1:0", **only_gateways, drain_timeout=0) as broker,
-        open_gateway("127.0.0.1:0", brokers=[broker.node.address], **gate) as gateway,
-        zt.open_node(None, **named(authority, "billing")) as billing,
-        zt.open_node(None, **intern) as client,
-        zt.open_node(None, **intern | {"node_id": "billing"}) as misnamed,
-    ):
-        async with subscribe(own := await billing.connect(gateway.node.address), "orders"):
-            assert caplog.messages == []
-        for node, server in (client, broker), (misnamed, gateway):
-            with pytest.raises(zt.IdentityNotAllowed):
-                await node.connect(server.node.address)
-        await until(lambda: "one of its names in node_identities" in caplog.text)
-        peer, claim = await client.connect(gateway.node.address), {"subscriber_node_id": b"billing"}
-        async with peer.open_stream("subscribe", b"orders", metadata=claim) as stream:
-            await anext(stream)
-            await publish(peer, "orders", b"tea")
-            await anext(stream)
-            stream.acknowledge(2)
-        await publish(peer, "orders", b"coffee")
-        async with subscribe(own, "orders") as orders:
-            assert (await anext(orders)).payload == b"tea"
 
 
 @needs_openssl

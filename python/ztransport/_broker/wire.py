@@ -23,6 +23,9 @@ POSITION_KEY: Final = "with_epoch"
 PARTITIONS_KEY: Final = "with_partitions"
 BLOCK_KEY: Final = "subscriber_block"
 
+SUBSCRIBER_KEY: Final = "subscriber_node_id"
+"""Names the client for which a gateway subscribes."""
+
 LATE_KEY: Final = "subscriber_late"
 """Marks the first stream to a partition that was unreachable when its subscription began."""
 

@@ -25,7 +25,6 @@ _SPELLINGS: Final = {
     "client_auth": ('client_auth="{}"', "--client-auth {}"),
     "trust": ('trust=["{}"]', "--trust {}"),
     "grant": ('allowed_identities=["{}"]', "--allowed-identity {}"),
-    "node_ids": ("node_identities", "--node-identity"),
 }
 """How a program and a command write each setting."""
 
@@ -40,7 +39,6 @@ class Admission:
         self._is_command = is_command.get()
         self._listener: tuple[str, Accept] | None = None
         self._system_ca: str | None = None
-        self._expects_gateways = False
         self._logged: list[str] = []
 
     def inspect(self, material: Material) -> None:
@@ -53,10 +51,15 @@ class Admission:
         self._listener = node_id, accept
         self.warn()
 
-    def expect_gateways(self) -> None:
-        """Record that the node is a broker, whose peers may subscribe in the name of others."""
-        self._expects_gateways = True
-        self.warn()
+    @property
+    def binds_node_ids(self) -> bool:
+        """Whether a peer's node id must match its certificate."""
+        return self._tls is not None and bool(self._tls.node_identities)
+
+    @property
+    def grants_names(self) -> bool:
+        """Whether only peers with certain names in their certificates are admitted."""
+        return self._tls is not None and _restricts(_grants(self._tls))
 
     def warn(self) -> None:
         """Log the warnings that did not apply at the previous check."""
@@ -79,12 +82,6 @@ class Admission:
             )
         if self._system_ca is not None and accept != "plaintext":
             yield self._of_system_ca(tls)
-        if self._expects_gateways and tls.node_identities and not _restricts(_grants(tls)):
-            yield (
-                f"despite {spell('node_ids')}, any client of this broker can act as a gateway, and "
-                "consume the messages of another subscriber: admit only gateways with "
-                f"{spell('grant', 'GATEWAY')}, and give them {spell('node_ids')}"
-            )
 
     def _of_system_ca(self, tls: TLSConfig) -> str:
         spell = self._spell

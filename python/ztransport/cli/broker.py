@@ -12,7 +12,7 @@ from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
 from ztransport.cli._server import SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
-from ztransport.cli._values import BYTES, COUNT, SECONDS, Kind
+from ztransport.cli._values import BYTES, COUNT, NAME, SECONDS, Kind
 from ztransport.topics import Topics
 
 _logger = logging.getLogger("ztransport")
@@ -73,6 +73,14 @@ SUBSCRIBERS: Final = under(
         "subscriber_grace",
         SECONDS,
         "Keep a disconnected subscriber's position for this long; by default while there is space.",
+    ),
+    Setting(
+        "gateway",
+        NAME,
+        "Node id or pattern of a gateway, which may subscribe for others; by default any peer"
+        " may, but none with --node-identity and without --allowed-identity.",
+        many=True,
+        field="gateways",
     ),
 )
 DECLARED: Final = _Declarations(

@@ -9,7 +9,7 @@ from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
 from ztransport.cli._server import BROKERS, SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
-from ztransport.cli._values import COUNT
+from ztransport.cli._values import COUNT, NAME
 from ztransport.cli._workers import WORKERS
 from ztransport.gateway import RELAYS_MAX, WAITING_MAX, open_gateway
 
@@ -18,6 +18,14 @@ GATEWAY: Final = under(
     *BROKERS,
     Setting("waiting_max", COUNT, "Maximum requests waiting for one broker.", WAITING_MAX),
     Setting("relays_max", COUNT, "Maximum number of streams forwarded at once.", RELAYS_MAX),
+    Setting(
+        "gateway",
+        NAME,
+        "Node id or pattern of an outer gateway, which may subscribe for others; by default any"
+        " peer may, but none with --node-identity.",
+        many=True,
+        field="gateways",
+    ),
 )
 
 _COMMON: Final = {*NODE_COMMON, "listen", "client_auth", "broker", "partitions"}

@@ -1,0 +1,37 @@
+"""Decides which peers may subscribe in the name of another node, as gateways do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+
+import ztransport as zt
+from ztransport._broker.wire import SUBSCRIBER_KEY
+
+
+class Delegation:
+    """The node ids of the gateways in front of a server, as shell-style patterns.
+
+    Without any, every peer counts as a gateway, unless the server ``is_strict``.
+    """
+
+    def __init__(self, gateways: Iterable[str], *, is_strict: bool) -> None:
+        is_list = isinstance(gateways, Iterable) and not isinstance(gateways, str)
+        patterns = tuple(gateways) if is_list else ()
+        if not (is_list and all(isinstance(one, str) and one for one in patterns)):
+            raise zt.ConfigurationError(
+                f"gateways must be a list of node ids or patterns, not {gateways!r}:"
+                ' write gateways=["gate-*"]'
+            )
+        self._patterns = patterns or (() if is_strict else ("*",))
+
+    def name_of(self, stream: zt.Stream) -> str | None:
+        """Return the node id of a stream's subscriber. Raises `NotAuthorized` for a false claim."""
+        own = stream.peer.node_id
+        named = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace") or own
+        if named != own and not any(fnmatchcase(own or "", one) for one in self._patterns):
+            raise zt.NotAuthorized(
+                f"{own!r} may not subscribe as {named!r}: if it is a gateway, list it in the"
+                " setting gateways (--gateway) of the server that it dials"
+            ).passed_on()
+        return named
