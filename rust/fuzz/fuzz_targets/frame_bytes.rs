@@ -20,6 +20,7 @@ fn settings() -> Arc<Settings> {
         node_id: "node-b".into(),
         advertise: String::new(),
         roles: Vec::new(),
+        instance: 0,
         limits: Limits::default(),
     })
 }

@@ -23,6 +23,7 @@ fn prepared(choice: u8) -> Box<dyn ExternalCodec> {
         node_id: "node-b".into(),
         advertise: String::new(),
         roles: Vec::new(),
+        instance: 0,
         limits: Limits::default(),
     });
     let server = Arc::<Server>::default();

@@ -37,6 +37,7 @@ impl Caller {
             node_id: "node-a".into(),
             advertise: String::new(),
             roles: Vec::new(),
+            instance: 0,
             limits: Limits {
                 message_bytes_max: MESSAGE_BYTES_MAX,
                 ..Limits::default()

@@ -44,6 +44,7 @@ impl Side {
             node_id: "node".into(),
             advertise: String::new(),
             roles: Vec::new(),
+            instance: 0,
             limits,
         };
         Self {

@@ -33,6 +33,7 @@ fn prepared(choice: u8) -> Codec {
         node_id: "node-b".into(),
         advertise: "127.0.0.1:1".into(),
         roles: Vec::new(),
+        instance: 0,
         limits: Limits {
             message_bytes_max: MESSAGE_BYTES_MAX,
             zeebe_message_bytes_max: MESSAGE_BYTES_MAX,

@@ -24,6 +24,7 @@
 //!     node_id: "a".into(),
 //!     advertise: String::new(),
 //!     roles: Vec::new(),
+//!     instance: 0,
 //!     limits: Limits::default(),
 //! });
 //! let routes = Arc::new(Server::default());

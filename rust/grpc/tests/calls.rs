@@ -39,6 +39,7 @@ impl Harness {
             node_id: "server".into(),
             advertise: String::new(),
             roles: Vec::new(),
+            instance: 0,
             limits: Limits::default(),
         };
         let server = Arc::<Server>::default();

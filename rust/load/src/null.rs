@@ -83,6 +83,7 @@ fn handshake(stream: &mut TcpStream, input: &mut Input) -> io::Result<()> {
         node_id: "null".to_owned(),
         advertise: String::new(),
         roles: Vec::new(),
+        instance: 0,
         limits: Limits {
             request_window_count: REQUEST_WINDOW_COUNT_CEILING,
             ..Limits::default()

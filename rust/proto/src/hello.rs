@@ -42,6 +42,8 @@ pub struct Settings {
     pub advertise: String,
     /// The node's roles: at most [`ROLES_MAX`] names of 1 to [`ROLE_BYTES_MAX`] bytes each.
     pub roles: Vec<String>,
+    /// The random number that tells this node from others with its id; 0 for none (W-100).
+    pub instance: u64,
     /// The limits and timeouts that this side enforces.
     pub limits: Limits,
 }
@@ -82,6 +84,8 @@ pub struct Hello {
     pub capabilities: u64,
     /// The roles of the peer's node.
     pub roles: Vec<String>,
+    /// The random number that tells the peer's node from others with its id; 0 for none (W-100).
+    pub instance: u64,
 }
 
 /// The tags of HELLO's fields, which must appear in ascending order (W-9).
@@ -99,6 +103,7 @@ mod tag {
     pub(super) const LIVENESS: u16 = 11;
     pub(super) const CAPABILITIES: u16 = 12;
     pub(super) const ROLES: u16 = 13;
+    pub(super) const INSTANCE: u16 = 14;
 }
 
 impl Hello {
@@ -122,6 +127,7 @@ impl Hello {
             liveness_timeout_ms: TIMEOUT_MS_CEILING,
             capabilities: 0,
             roles: Vec::new(),
+            instance: 0,
         }
     }
 
@@ -184,7 +190,7 @@ impl Hello {
         let mut reader = Reader::new(value);
         self.set_field(tag, &mut reader)
             .ok_or_else(|| bad("a field of HELLO is malformed"))?;
-        let known = (tag::VERSIONS..=tag::ROLES).contains(&tag);
+        let known = (tag::VERSIONS..=tag::INSTANCE).contains(&tag);
         if known && !reader.rest().is_empty() {
             return Err(bad("a field of HELLO is too long"));
         }
@@ -210,6 +216,7 @@ impl Hello {
             tag::LIVENESS => self.liveness_timeout_ms = value.u32()?,
             tag::CAPABILITIES => self.capabilities = value.u64()?,
             tag::ROLES => self.roles = roles(value)?,
+            tag::INSTANCE => self.instance = value.u64()?,
             _ => {}
         }
         Some(())
@@ -295,6 +302,7 @@ pub(crate) fn encode_marked(settings: &Settings, marks: u64) -> Vec<u8> {
         node_id,
         advertise,
         roles,
+        instance,
         limits,
     } = settings;
     let mut body = Vec::with_capacity(192 + cluster.len() + node_id.len() + advertise.len());
@@ -307,6 +315,9 @@ pub(crate) fn encode_marked(settings: &Settings, marks: u64) -> Vec<u8> {
     let capabilities = (CAPABILITIES | marks).to_le_bytes();
     put(&mut body, tag::CAPABILITIES, &[&capabilities]);
     put_roles(&mut body, roles);
+    if *instance != 0 {
+        put(&mut body, tag::INSTANCE, &[&instance.to_le_bytes()]);
+    }
     body
 }
 

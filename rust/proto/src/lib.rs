@@ -29,6 +29,7 @@
 //!     node_id: "example".into(),
 //!     advertise: String::new(),
 //!     roles: Vec::new(),
+//!     instance: 0,
 //!     limits: Limits::default(),
 //! });
 //! let mut client = Connection::new(Role::Dialer, settings.clone(), Time::ZERO);

@@ -75,7 +75,7 @@ pub trait Os {
     /// The timer cannot be created or registered.
     fn clock(&self) -> io::Result<Self::Clock>;
 
-    /// Returns a non-zero seed for the engine's jitter, different for each engine.
+    /// Returns a random number other than 0: the seed of an engine's jitter, or a node's instance.
     fn seed(&self) -> u64;
 
     /// Starts a non-blocking connect. The socket becomes writable when it has succeeded or failed.

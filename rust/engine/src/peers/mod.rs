@@ -187,6 +187,19 @@ impl Peers {
         self.pool.get(&(node, address)).copied()
     }
 
+    /// Returns the peer that `connect` would share, without dialling.
+    pub(crate) fn shared(
+        &self,
+        node: u32,
+        address: &str,
+        options: &DialOptions<'_>,
+    ) -> Option<PeerKey> {
+        self.pooled(
+            node,
+            Dial::new(Address::parse(address).ok()?, options).pool_name(),
+        )
+    }
+
     /// Returns the connection on which new calls to a peer may start.
     ///
     /// # Errors

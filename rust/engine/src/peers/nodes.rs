@@ -213,7 +213,7 @@ impl<O: Os> Nodes<O> {
             slot: entry.key() as u32,
             serial,
         };
-        entry.insert(Node::new(key, settings));
+        entry.insert(Node::new(key, settings, reactor.os.seed()));
         Ok(key)
     }
 
@@ -419,10 +419,10 @@ impl<O: Os> Nodes<O> {
 }
 
 impl Node {
-    fn new(key: NodeKey, settings: NodeSettings) -> Node {
+    fn new(key: NodeKey, settings: NodeSettings, instance: u64) -> Node {
         Node {
             key,
-            protocol: Arc::new(protocol(&settings)),
+            protocol: Arc::new(protocol(&settings, instance)),
             limits: Arc::new(settings.connection_limits.clone()),
             settings,
             names: Names::default(),
@@ -473,7 +473,7 @@ impl Node {
         {
             *advertised = format!("{host}:{}", bound.port());
         }
-        self.protocol = Arc::new(protocol(&self.settings));
+        self.protocol = Arc::new(protocol(&self.settings, self.protocol.instance));
     }
 
     pub(super) fn count_closed(&mut self, reason: &'static str) {
@@ -481,7 +481,7 @@ impl Node {
     }
 }
 
-fn protocol(settings: &NodeSettings) -> Settings {
+fn protocol(settings: &NodeSettings, instance: u64) -> Settings {
     Settings {
         cluster: settings.cluster.clone(),
         node_id: settings.node_id.clone(),
@@ -491,6 +491,7 @@ fn protocol(settings: &NodeSettings) -> Settings {
             false => settings.advertise.clone(),
         },
         roles: settings.roles.clone(),
+        instance,
         limits: settings.limits.clone(),
     }
 }

@@ -9,6 +9,7 @@ use std::net::TcpStream;
 use crate::pair::{Observed, Side, drive};
 use ztransport_engine::{ConnectionKey, ConnectionLimits, Engine, EngineSettings, NodeSettings};
 use ztransport_proto::event::{Body, Event};
+use ztransport_proto::frame::Kind;
 use ztransport_proto::{FaultCode, Limits, Retry};
 
 macro_rules! transcripts {
@@ -67,10 +68,24 @@ fn acceptor() -> Side {
 
 /// Asserts that exactly these bytes arrive, however they are split across reads.
 fn expect(side: &mut [Side], stream: &mut TcpStream, expected: &[u8]) {
+    let mut expected = expected.to_vec();
+    // An engine's HELLO ends with its instance number, which is random (W-100).
+    let is_hello = expected[4] == Kind::Hello as u8;
+    if is_hello {
+        expected[0] += 12;
+        expected.extend([14, 0, 8, 0]);
+    }
+    assert_eq!(receive(side, stream, expected.len()), expected);
+    if is_hello {
+        assert_ne!(receive(side, stream, 8), [0; 8]);
+    }
+}
+
+fn receive(side: &mut [Side], stream: &mut TcpStream, length: usize) -> Vec<u8> {
     let mut got = Vec::new();
-    while got.len() < expected.len() {
+    while got.len() < length {
         side[0].turn();
-        let mut chunk = vec![0; expected.len() - got.len()];
+        let mut chunk = vec![0; length - got.len()];
         match stream.read(&mut chunk) {
             Ok(0) => panic!("the connection ended after {got:02x?}"),
             Ok(count) => got.extend_from_slice(&chunk[..count]),
@@ -80,7 +95,7 @@ fn expect(side: &mut [Side], stream: &mut TcpStream, expected: &[u8]) {
             Err(error) => panic!("{error} after {got:02x?}"),
         }
     }
-    assert_eq!(got, expected);
+    got
 }
 
 fn wait_for_request(side: &mut [Side], line: &str) {

@@ -196,7 +196,7 @@ fn w_9_unknown_hello_fields_are_skipped_but_fields_out_of_tag_order_are_refused(
     assert!(decoded(&field(999, b"new")).is_ok());
     let ascending = [
         field(11, &5_000_u32.to_le_bytes()),
-        field(14, b"x"),
+        field(99, b"x"),
         field(999, b""),
     ];
     assert_eq!(
@@ -209,6 +209,25 @@ fn w_9_unknown_hello_fields_are_skipped_but_fields_out_of_tag_order_are_refused(
         Hello::decode(&field(0, b"")).map_err(|error| error.reason()),
         Err("bad_hello")
     );
+}
+
+#[test]
+fn w_100_hello_carries_an_instance_number_of_eight_bytes_or_none() {
+    let without = settings("a", Limits::default());
+    let with = ztransport_proto::Settings {
+        instance: u64::MAX - 1,
+        ..(*without).clone()
+    };
+    let instance = |settings| Hello::decode(&hello::encode(settings)).unwrap().instance;
+    assert_eq!((instance(&with), instance(&without)), (u64::MAX - 1, 0));
+    let appended = [
+        hello::encode(&without),
+        field(14, &with.instance.to_le_bytes()),
+    ];
+    assert_eq!(hello::encode(&with), appended.concat());
+    for length in [7, 9] {
+        assert_eq!(decoded(&field(14, &vec![1; length])), Err("bad_hello"));
+    }
 }
 
 #[test]

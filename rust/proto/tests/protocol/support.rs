@@ -20,6 +20,7 @@ pub(crate) fn settings(node_id: &str, limits: Limits) -> Arc<Settings> {
         node_id: node_id.into(),
         advertise: String::new(),
         roles: Vec::new(),
+        instance: 0,
         limits,
     })
 }

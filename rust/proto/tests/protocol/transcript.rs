@@ -65,6 +65,7 @@ fn zt() -> (Protocols, Settings) {
         node_id: "node-b".into(),
         advertise: "127.0.0.1:7000".into(),
         roles: Vec::new(),
+        instance: 0,
         limits: Limits::default(),
     };
     (Protocols::Zt, settings)
@@ -80,6 +81,7 @@ fn zeebe(advertise: &str) -> (Protocols, Settings) {
         cluster: "zeebe-cluster".into(),
         advertise: advertise.into(),
         roles: Vec::new(),
+        instance: 0,
         limits,
         ..zt().1
     };

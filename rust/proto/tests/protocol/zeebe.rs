@@ -26,6 +26,7 @@ fn settings(limits: Limits) -> Settings {
         node_id: "node".into(),
         advertise: "b:2".into(),
         roles: Vec::new(),
+        instance: 0,
         limits,
     }
 }

@@ -66,6 +66,7 @@ pub fn dialer() -> Connection {
         node_id: "raw".to_owned(),
         advertise: String::new(),
         roles: Vec::new(),
+        instance: 0,
         limits: Limits::default(),
     };
     Connection::new(Role::Dialer, Arc::new(settings), Time::ZERO)
