@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from ztransport._errors import ConfigurationError
-from ztransport._formats.files import check_path, read_bytes, without_mark
+from ztransport._formats.files import check_path, read_secret
 from ztransport._ztransport import Material
 
 __all__ = ["Authority", "Leaf", "create_authority", "load_authority", "read_certificates"]
@@ -146,7 +146,7 @@ def load_authority(directory: Path) -> Authority:
     key.stat()  # so that a missing key file raises OSError
     try:
         own = read_certificates(certificate)[0]
-        pem = without_mark(read_bytes(key, "it should hold the key of the CA"))
+        pem = read_secret(key, "it should hold the key of the CA")
         loaded = serialization.load_pem_private_key(pem, None)
     except ConfigurationError as error:
         raise ValueError(str(error)) from None

@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, Self, TypeAlias, get_args
 
 from ztransport._checks import as_names, check_flag
 from ztransport._errors import ConfigurationError
-from ztransport._formats.files import check_path, read_bytes, without_mark
+from ztransport._formats.files import check_path, read_secret
 from ztransport._ztransport import Material
 from ztransport.config import Accept, Dial, check_choice, check_several
 
@@ -341,7 +341,7 @@ def _variable(option: str, name: str) -> bytes:
 
 
 def _first_line(path: Path) -> bytes:
-    content = without_mark(read_bytes(path, "it should hold a password"))
+    content = read_secret(path, "it should hold a password")
     password = content.partition(b"\n")[0].removesuffix(b"\r")
     if not 0 < len(password) <= PASSWORD_BYTES_MAX:
         limit = f"1 to {PASSWORD_BYTES_MAX} bytes"

@@ -5,7 +5,7 @@ Every function raises `ConfigurationError` that names the file and never quotes 
 
 from __future__ import annotations
 
-import codecs
+import io
 import json
 import os
 import re
@@ -64,26 +64,34 @@ def read_bytes(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) 
     return content
 
 
-def without_mark(content: bytes) -> bytes:
-    """Remove a byte order mark. Text that is marked as UTF-16 becomes UTF-8."""
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        try:
-            return content.decode("utf-16").encode()
-        except UnicodeError:
-            return content
-    return content.removeprefix(codecs.BOM_UTF8)
+def as_text(content: bytes, errors: str = "strict") -> str:
+    """Decode UTF-8, or what a byte order mark names. Raises `UnicodeDecodeError`."""
+    import webencodings  # type: ignore[import-untyped]
+
+    text: str = webencodings.decode(content, "utf-8", errors)[0]
+    return text
+
+
+def _checked_text(path: AnyPath, content: bytes, errors: str) -> str:
+    try:
+        return as_text(content, errors)
+    except UnicodeDecodeError as error:
+        line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
+    # Raised outside the handler: the decoder's error holds the content, which may be a password.
+    raise ConfigurationError(f"{path}:{line}: is not UTF-8; save it as UTF-8")
 
 
 def decode(path: AnyPath, content: bytes) -> str:
     """Return text without byte order marks and trailing spaces, and with LF as its line ending."""
-    lines = []
-    for number, line in enumerate(without_mark(content).splitlines(), 1):
-        try:
-            # Concatenated files can have byte order marks in the middle, too.
-            lines.append(line.decode().removeprefix("\ufeff").rstrip() + "\n")
-        except UnicodeError:
-            raise ConfigurationError(f"{path}:{number}: is not UTF-8; save it as UTF-8") from None
-    return "".join(lines)
+    lines = io.StringIO(_checked_text(path, content, "strict"), newline=None)
+    # Concatenated files can have byte order marks in the middle, too.
+    return "".join(line.removeprefix("\ufeff").rstrip() + "\n" for line in lines)
+
+
+def read_secret(path: AnyPath, remedy: str) -> bytes:
+    """Read a password or a key as UTF-8. Bytes that are no text stay as they are."""
+    text = _checked_text(path, read_bytes(path, remedy), "surrogateescape")
+    return text.encode(errors="surrogateescape")
 
 
 def read_text(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> str:

@@ -23,7 +23,7 @@ from ztransport._backends.trio import Loader
 from ztransport._core import tls_reload
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats import addresses
-from ztransport._formats.files import parse_json, without_mark
+from ztransport._formats.files import as_text, parse_json
 from ztransport.edge import watched
 from ztransport.edge.attempts import Attempts
 from ztransport.edge.authentication import Proven, Proxy, Shown, refused
@@ -222,8 +222,7 @@ def _fields(call: Call) -> dict[str, str]:
         if call.metadata.get("content-type", b"").lower().startswith(b"application/json"):
             pairs = parse_json("the body", call.payload, "send a JSON object, or a form").items()
         else:
-            text = without_mark(call.payload).decode()
-            pairs = parse_qsl(text, errors="strict", max_num_fields=FIELDS_MAX)
+            pairs = parse_qsl(as_text(call.payload), errors="strict", max_num_fields=FIELDS_MAX)
         used = [pair for pair in pairs if pair[0] in _PARAMETERS and isinstance(pair[1], str)]
         # Encoding raises for lone surrogates, which JSON can hold and UTF-8 cannot.
         "".join(value for _, value in used).encode()
