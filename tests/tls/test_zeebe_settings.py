@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives import serialization as pem
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 import ztransport as zt
+from ztransport._formats.spring import variable
 from ztransport.certs import Authority
 from ztransport.zeebe_settings import Role
 
@@ -43,6 +44,45 @@ def section(text: str, path: str = "zeebe.broker.network.security") -> str:
 
 PEM_FILES = "certificateChainPath: chain.pem\nprivateKeyPath: key.pem\n"
 ENABLED = "enabled: true\n" + PEM_FILES
+
+
+@pytest.mark.parametrize(
+    ("last_line", "character"),
+    [
+        ("\xa0" * 8 + "clientAuth: required", "00A0 NO-BREAK SPACE"),
+        (" " * 8 + "client\u200bAuth: required", "200B ZERO WIDTH SPACE"),
+    ],
+)
+def test_a_key_with_an_invisible_character_is_refused(folder, last_line, character):
+    with pytest.raises(zt.ConfigurationError, match=f"line 8: a key has .*{character}"):
+        read(folder, f"{section(ENABLED)}\n{last_line}")
+
+
+def test_values_and_comments_may_have_invisible_characters(folder):
+    tls = read(folder, section(f"{ENABLED}privateKeyPassword: a\xa0b # c\xa0d"))
+    assert tls.private_key_password == "a\xa0b"
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "zeebe.broker.network.securty",
+        "zeebe.borker.netwrok.security",
+        "camunda.security.transport-layer-securty.cluster",
+    ],
+)
+def test_a_misspelt_security_section_is_refused(folder, path):
+    with pytest.raises(zt.ConfigurationError, match="looks misspelt"):
+        read(folder, section(ENABLED, path))
+    with pytest.raises(zt.ConfigurationError, match="_ENABLED looks misspelt"):
+        read(folder, "", environ={variable(f"{path}.enabled"): "true"})
+
+
+@pytest.mark.parametrize("role", ["broker", "gateway"])
+@pytest.mark.parametrize("path", ["zeebe.gateway.security", "zeebe.broker.gateway.security"])
+def test_other_sections_and_variables_are_not_taken_for_misspellings(folder, role, path):
+    service = {"ZEEBE_BROKERS_SERVICE_HOST": "10.0.0.1"}
+    assert read(folder, section(ENABLED, path), role, service) is None
 
 
 @pytest.mark.parametrize("text", ["", "enabled: false", "enabled:", "enabled: off", PEM_FILES])

@@ -6,6 +6,7 @@ which are only searched: reading a property that one of them sets is an error th
 
 from __future__ import annotations
 
+import difflib
 import json
 import re
 from dataclasses import dataclass, field, replace
@@ -22,6 +23,9 @@ PLACEHOLDERS_MAX: Final = 64
 """The maximum number of placeholders that are resolved for one value."""
 
 NAME_LENGTH_MAX: Final = 1_024
+
+_SIMILARITY_MIN: Final = 0.75
+"""How similar a misspelt word is to the right one. Swapping two of five letters leaves 0.8."""
 
 _SUFFIXES: Final = (".yaml", ".yml", ".properties")
 _JAVA_OPTIONS: Final = ("JAVA_OPTS", "JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS")
@@ -57,6 +61,17 @@ class _Source:
         if any(items != found[0] for items in found):
             raise ConfigurationError(f"{self.name} sets {name} in two spellings: keep one")
         return found[0] if found else []
+
+    def check_spelling(self, section: str, known: set[str]) -> None:
+        """Refuse a property that would be one of ``known`` if its section were spelt right."""
+        wanted = canonical(section).split(".")
+        for name in self.values:
+            words = re.sub(r"\.\d+$", "", name).split(".")
+            found, key = words[: len(wanted)], words[len(wanted) :]
+            is_setting = found != wanted and ".".join([*wanted, *key]) in known
+            if is_setting and all(map(_is_similar, found, wanted)):
+                shown = variable(name) if self.is_environment else ".".join(found)
+                raise ConfigurationError(f"{self.name}: {shown} looks misspelt: write {section}")
 
     def _items(self, key: str) -> list[str]:
         item = re.compile(rf"{re.escape(key)}(\.\d+)?")
@@ -96,10 +111,11 @@ class Properties:
         return any(one.get(name) for one in self._sources if one.name == str(self._path))
 
     def check_keys(self, section: str, keys: Iterable[str]) -> None:
-        """Raise `ConfigurationError` if a section has a key that is not in ``keys``."""
+        """Raise `ConfigurationError` if a section is misspelt, or has a key not in ``keys``."""
         keys, prefix = list(keys), canonical(section).replace(".", "")
         for source in self._sources:
             known = {name for key in keys for name in source.spellings(f"{section}.{key}")}
+            source.check_spelling(section, known)
             for name, value in source.values.items():
                 is_inside = name.replace(".", "").startswith(prefix)
                 if not is_inside or re.sub(r"\.\d+$", "", name) in known:
@@ -225,6 +241,10 @@ def canonical(name: str) -> str:
 def variable(name: str) -> str:
     """Return the environment variable of a property."""
     return canonical(name).replace(".", "_").upper()
+
+
+def _is_similar(word: str, other: str) -> bool:
+    return difflib.SequenceMatcher(None, word, other).ratio() >= _SIMILARITY_MIN
 
 
 def _split(texts: Iterable[str]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import unicodedata
 from typing import TYPE_CHECKING, Any, Final
 
 import yaml  # type: ignore[import-untyped]
@@ -40,7 +41,7 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
             raise too_deep(self._path)
         children = [] if isinstance(node, yaml.ScalarNode) else node.value
         if isinstance(node, yaml.MappingNode):
-            self._check_unique([key for key, _ in children if isinstance(key, yaml.ScalarNode)])
+            self._check_keys([key for key, _ in children if isinstance(key, yaml.ScalarNode)])
             children = [child for pair in children for child in pair]
         for child in children:
             self._check(child, depth + 1)
@@ -50,11 +51,18 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
             text = f"has more than {NODES_MAX} keys and values with its aliases expanded"
             raise ConfigurationError(f"{self._path}: {text}; shorten it")
 
-    def _check_unique(self, keys: list[Any]) -> None:
+    def _check_keys(self, keys: list[Any]) -> None:
         seen = set()
         for key in keys:
+            place = f"{self._path}, line {key.start_mark.line + 1}"
+            # YAML reads an indentation of no-break spaces as the start of a key, at another level.
+            if hidden := next((one for one in key.value if not one.isprintable()), None):
+                name = f"U+{ord(hidden):04X} {unicodedata.name(hidden, '')}".rstrip()
+                raise ConfigurationError(
+                    f"{place}: a key has the invisible character {name}; remove it, and indent "
+                    "with plain spaces"
+                )
             if key.value in seen and key.value != "<<":
-                place = f"{self._path}, line {key.start_mark.line + 1}"
                 raise ConfigurationError(f"{place}: duplicate key {key.value!r}; merge the two")
             seen.add(key.value)
 
