@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -28,6 +29,20 @@ COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 
 def users(*arguments: str | Path, typed: str = ""):
     return ztransport("users", *arguments, stdin=typed)
+
+
+def test_suggested_commands_quote_paths_and_names(tmp_path: Path) -> None:
+    def suggested(*arguments: str | Path) -> list[str]:
+        return shlex.split(users(*arguments).stderr.split("`")[1])
+
+    file, name = tmp_path / "My users", "o'brien"
+    assert suggested("list", file)[2:] == ["set", str(file), "NAME"]
+    file.write_text(f"{name}:{PasswordHasher(1, 8, 1).hash('a')}\n")
+    file.chmod(0o666)
+    assert suggested("list", file) == ["chmod", "go-w", str(file)]
+    file.chmod(0o600)
+    assert suggested("retire-secret", file, name)[2:] == ["add-secret", str(file), name]
+    assert suggested("remove", file, "ada")[2:] == ["list", str(file)]
 
 
 def credentials(name: str, password: str) -> Shown:

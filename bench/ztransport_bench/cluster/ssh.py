@@ -63,8 +63,9 @@ class _WithCredentials:
                 await self._install()
                 await super().start()  # type: ignore[misc]
         except Exception as error:
+            command = shlex.join(["ssh", host])
             remedy = (
-                "" if isinstance(error, BenchError) else f"; see that `ssh {host}` works unasked"
+                "" if isinstance(error, BenchError) else f"; see that `{command}` works unasked"
             )
             self._faults.append(f"host {host}: {str(error) or 'no answer'}{remedy}")
             raise

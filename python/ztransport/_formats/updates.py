@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import logging
 import os
+import shlex
 import stat
 import tempfile
 from contextlib import contextmanager
@@ -24,7 +25,8 @@ _logger = logging.getLogger("ztransport")
 def check_owner_writes(path: Path) -> None:
     """Refuse a file that is writable by its group or by others."""
     if path.stat().st_mode & OTHERS_MAY_WRITE:
-        raise ConfigurationError(f"{path}: others can change it; run `chmod go-w {path}`")
+        command = shlex.join(["chmod", "go-w", str(path)])
+        raise ConfigurationError(f"{path}: others can change it; run `{command}`")
 
 
 def is_shared_with_own_group(path: Path) -> bool:
@@ -40,7 +42,7 @@ def warn_if_readable(path: Path, harm: str) -> None:
     """Log a warning if every user can read a secret."""
     if path.stat().st_mode & stat.S_IROTH:
         text = "%s is world-readable, so any user can %s: run `chmod o-rwx %s`"
-        _logger.warning(text, path, harm, path)
+        _logger.warning(text, path, harm, shlex.quote(str(path)))
 
 
 @contextmanager

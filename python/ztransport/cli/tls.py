@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import json
 import os
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -60,7 +61,8 @@ def certs_init(
     from ztransport.certs import AUTHORITY_NAMES, COMMON_NAME_LENGTH_MAX, create_authority
 
     if "=" in folder.name and not folder.is_dir():
-        raise ConfigurationError(f"name the folder first: ztransport certs init pki {folder}")
+        command = shlex.join(["ztransport", "certs", "init", "pki", str(folder)])
+        raise ConfigurationError(f"name the folder first: {command}")
     if any(os.path.lexists(folder / file) for file in AUTHORITY_NAMES):
         raise ConfigurationError(f"{folder} has a CA; use `certs issue`, or choose another folder")
     if not 0 < len(name.encode()) <= COMMON_NAME_LENGTH_MAX:
