@@ -120,6 +120,27 @@ def test_an_invalid_node_setting_is_named_in_the_error(settings: Any, expected_t
             module.open_node(**chosen)
 
 
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [
+        ("cluster", "c" * 256),
+        ("node_id", "ü" * 128),
+        ("advertise", "a." * 124 + "abc:9000"),
+        ("advertise", "a." * 124 + "ab:0"),
+    ],
+)
+async def test_a_node_does_not_start_with_a_name_that_peers_refuse(setting, value) -> None:
+    names = {"cluster": "c", "node_id": "n", setting: value}
+    with pytest.raises(ztransport.ConfigurationError, match=f"{setting} has 256 bytes"):
+        await ztransport.open_node(None, tls=None, **names).__aenter__()
+
+
+async def test_peers_accept_the_longest_names_that_a_node_starts_with() -> None:
+    names = {"cluster": "c" * 255, "node_id": "ü" * 127 + "n", "advertise": "a." * 124 + "ab:9000"}
+    async with ztransport.open_node("127.0.0.1:0", tls=None, **names) as node:
+        assert (await node.connect(node.address)).node_id == names["node_id"]
+
+
 def check_wrong_arguments(node: Any) -> None:
     registering = (node.handle, node.handle_stream, node.subscribe)
     for call, name in (

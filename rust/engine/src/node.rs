@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ztransport_proto::hello::are_valid_roles;
-use ztransport_proto::limits::{Limits, ROLE_BYTES_MAX, ROLES_MAX};
+use ztransport_proto::limits::{Limits, NAME_BYTES_MAX, ROLE_BYTES_MAX, ROLES_MAX};
 use ztransport_proto::statistics::Statistics as ProtocolStatistics;
 use ztransport_proto::zeebe::Compression;
 use ztransport_tls as tls;
@@ -168,8 +168,23 @@ impl NodeSettings {
         }
     }
 
-    /// Fails if the roles exceed their limits, or if a TLS mode is set without TLS material.
+    /// Fails if peers must refuse a name or the roles, or if a TLS mode lacks TLS material.
     pub(crate) fn check(&self) -> Result<(), Failure> {
+        // The bound port replaces port 0, and has up to four more digits.
+        let port_bytes = if self.advertise.ends_with(":0") { 4 } else { 0 };
+        for (setting, bytes) in [
+            ("cluster", self.cluster.len()),
+            ("node_id", self.node_id.len()),
+            ("advertise", self.advertise.len() + port_bytes),
+        ] {
+            if bytes > NAME_BYTES_MAX {
+                let text = format!(
+                    "{setting} has {bytes} bytes in UTF-8, which peers refuse: shorten it to \
+                     {NAME_BYTES_MAX}"
+                );
+                return Err(Failure::new(FailureKind::Configuration, text));
+            }
+        }
         if !are_valid_roles(&self.roles) {
             let text = format!(
                 "there must be at most {ROLES_MAX} roles, of 1 to {ROLE_BYTES_MAX} bytes each"
