@@ -17,6 +17,11 @@ REJECTED_WIRE_MIN: Final = 0x1000
 REJECTED_CODE_MAX: Final = 0xFFFF - REJECTED_WIRE_MIN
 """The largest code of a rejection."""
 
+_NESTED_FAILURE: Final = "a call that the handler made has failed"
+"""Begins the text that replaces an escaped error's. By it, rust/grpc/src/status.rs chooses the
+status UNKNOWN, also after further hops.
+"""
+
 NO_CURRENT_TASK: Final = (
     "asyncio reports no current task. If this code runs in one, a library has replaced asyncio's"
     " tasks: remove it. On Python 3.14, nest_asyncio does that, and nest_asyncio2 does not"
@@ -125,9 +130,9 @@ class Error(Exception):
     def passed_on(self) -> Self:
         """Propagate this error unchanged to a handler's caller: ``raise error.passed_on()``.
 
-        By default, an error that escapes from a handler's nested call is logged, and the caller
-        gets it with `retry_safe` false, because the handler may have done work before that call.
-        The caller gets its text only with ``expose_errors``. A `Rejected` keeps its code and text.
+        Otherwise an error that escapes from a handler's nested call is logged. The caller gets
+        neither its text nor a `Rejected`'s code, and `retry_safe` is false, because the handler may
+        have done work before that call.
         """
         self._is_passed_on = True
         return self
@@ -147,6 +152,20 @@ class Error(Exception):
         """Whether this error came from a call that a handler made, without `passed_on`."""
         is_of_a_call = self._call[0] != "forward" if self._call else self.peer is not None
         return is_of_a_call and not self._is_passed_on
+
+    def _for_caller(self, is_exposed: bool = False) -> "Error":
+        """Return what the caller of a handler gets if that raises this error."""
+        if not self._has_escaped():
+            return self
+        # The text may name internal services. That of `NotSupported` is about the handler's code.
+        has_text = is_exposed or isinstance(self, NotSupported)
+        text = f"{_NESTED_FAILURE}: {self.text}" if has_text else _NESTED_FAILURE
+        sent = HandlerFailure(text, self._retry_after_handler())
+        # An outage concerns the caller too. Any other code would be a verdict on the wrong call.
+        outages = ConnectionLost, DeadlineExceeded, Overloaded, ShuttingDown
+        if any(self.fault_code == kind.fault_code for kind in outages):
+            sent.fault_code = self.fault_code
+        return sent.passed_on()
 
     def _is_regular(self) -> bool:
         """Whether this error is a handler's intended reply, and so is not logged as a failure."""
@@ -240,9 +259,9 @@ def _is_code(code: object) -> bool:
 class Rejected(Error):
     """A handler rejected the call, with an application-defined code and text.
 
-    The caller gets an equal exception, unchanged through any number of hops. The code is from 0 to
-    61,439. A retry gets the same result until the cause is gone. From a gRPC server, they are the
-    code and the message of its status.
+    The caller gets an equal exception; a handler in between relays it with `passed_on`. The code is
+    from 0 to 61,439. A retry gets the same result until the cause is gone. From a gRPC server, they
+    are the code and the message of its status.
 
     Example::
 
@@ -262,9 +281,6 @@ class Rejected(Error):
 
     def __str__(self) -> str:
         return f"rejected with code {self.code}: {super().__str__()}"
-
-    def _has_escaped(self) -> bool:
-        return False
 
     def __reduce__(self) -> tuple[type["Rejected"], tuple[int, str], dict[str, object]]:
         return type(self), (self.code, self.text), self.__dict__

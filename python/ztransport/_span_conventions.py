@@ -131,12 +131,21 @@ def handler_outcome(
     """Return the outcome of a handler that has raised ``error``, or has returned."""
     failure = stream_failure(call) if isinstance(call, Stream) else None
     if not _is_interrupted(call, error, failure):
-        return reply_outcome(error, is_grpc=is_grpc)
+        outcome = reply_outcome(error, is_grpc=is_grpc)
+        return Outcome(error, Status.UNKNOWN) if _is_nested(call, error) else outcome
     if (error or failure) is not None and _is_past_deadline(call):
         return Outcome(error or failure, Status.DEADLINE_EXCEEDED)
     if isinstance(call, Stream) and _is_ended_by_caller(call, error, failure, is_grpc=is_grpc):
         return Outcome(None, Status.CANCELLED)
     return Outcome(error, None)
+
+
+def _is_nested(call: Message | Stream, error: BaseException | None) -> bool:
+    """Whether a handler's error has escaped from another call than the one that it serves."""
+    reason = None if error is None else _unwrapped(error)
+    if not (isinstance(reason, Error) and reason._has_escaped()):
+        return False
+    return reason._call != ("stream", call.subject, repr(call.peer))
 
 
 def _is_ended_by_caller(

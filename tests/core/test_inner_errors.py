@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import ztransport as zt
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
+from ztransport.grpc import Status
 
 
 async def request(peer, subject):
@@ -50,6 +52,62 @@ async def test_the_error_text_of_a_call_made_by_a_handler_reaches_its_caller_onl
             await outer_call(peer, "work")
     assert ("inner secret" in str(raised.value)) == (choice is not None)
     assert ("inner secret" in caplog.text) == (choice != "passed_on")
+
+
+async def batch(peer, subject):
+    raise (await peer.request_many(subject, [b""]))[0]
+
+
+async def in_a_group(peer, subject):
+    raise ExceptionGroup("tasks", await peer.request_many(subject, [b""]))
+
+
+@pytest.mark.parametrize("outer_call", [request, stream])
+@pytest.mark.parametrize("inner_call", [request, stream, batch, in_a_group])
+@pytest.mark.parametrize("kind", [partial(zt.Rejected, 14), zt.NotAuthorized, zt.NoHandler])
+async def test_a_verdict_on_a_nested_call_is_logged_and_becomes_a_handler_failure(
+    outer_call, inner_call, kind, caplog
+):
+    def refuse(_):
+        raise kind("inner secret")
+
+    async with pair(TrioBackend()) as (server, peer):
+        serve(server, "inner", refuse)
+        serve(server, "outer", lambda _: inner_call(peer, "inner"))
+        with pytest.raises(zt.HandlerFailure) as raised:
+            await outer_call(peer, "outer")
+    assert ("secret" in str(raised.value), raised.value.retry_safe) == (False, False)
+    assert "inner secret" in caplog.text
+
+
+@pytest.mark.parametrize("expose_errors", [False, True])
+@pytest.mark.parametrize("outer_call", [request, stream])
+@pytest.mark.parametrize("kind", [partial(zt.Rejected, 14), zt.Overloaded, zt.DeadlineExceeded])
+async def test_a_grpc_caller_gets_unknown_for_a_nested_error_also_through_another_hop(
+    outer_call, kind, expose_errors
+):
+    def refuse(_):
+        raise kind("inner secret")
+
+    async def relay(_):
+        try:
+            await outer_call(peer, "a.B/Outer")
+        except zt.Error as error:
+            raise error.passed_on() from None
+
+    settings = {"protocols": ("zt/1", "grpc"), "expose_errors": expose_errors}
+    async with open_node(TrioBackend(), **settings) as node:
+        peer = await node.connect(node.address)
+        node.handle("inner", refuse)
+        register = node.handle if outer_call is request else node.handle_stream
+        register("a.B/Outer", lambda _: request(peer, "inner"))
+        register("a.B/Relay", relay)
+        client = await node.connect(node.address, protocol="grpc")
+        for method in ("a.B/Outer", "a.B/Relay"):
+            with pytest.raises(zt.Rejected) as raised:
+                await outer_call(client, method)
+            assert raised.value.code == Status.UNKNOWN
+            assert ("secret" in raised.value.text) == expose_errors
 
 
 @pytest.mark.parametrize("address", ["unix:/nowhere/inner", "inner..test:1"])

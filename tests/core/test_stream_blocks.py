@@ -63,12 +63,11 @@ async def test_closing_sends_the_same_error_but_never_as_retry_safe(protocol, ex
                 error = await error_of(peer)
                 assert (type(error), error.fault_code) == (type(wanted), wanted.fault_code), name
                 assert not error.retry_safe, (name, style)
-                if (name, protocol) != ("nested", "grpc"):  # That is a `Rejected`: see below.
-                    assert error.text == wanted.text, (name, style)
+                assert error.text == wanted.text, (name, style)
 
 
 @pytest.mark.parametrize("is_passed_on", [False, True])
-async def test_a_block_withholds_the_text_of_a_nested_rejection(is_passed_on):
+async def test_a_block_withholds_a_nested_rejection(is_passed_on):
     def reject(_):
         raise zt.Rejected(9, "secret")
 
@@ -82,7 +81,8 @@ async def test_a_block_withholds_the_text_of_a_nested_rejection(is_passed_on):
         server.handle("inner", reject)
         server.handle_stream(SUBJECT, lambda stream: in_a_block(stream, fail))
         error = await error_of(peer)
-        assert (error.code, "secret" in error.text) == (9, is_passed_on)
+        assert type(error) is (zt.Rejected if is_passed_on else zt.HandlerFailure)
+        assert ("secret" in error.text) == is_passed_on
 
 
 async def test_an_error_that_another_task_handles_does_not_reach_the_caller():

@@ -320,12 +320,12 @@ async def test_stop_does_not_wait_for_a_servicer_that_ignores_its_cancellation()
             release.set()
 
 
-def test_expose_errors_false_logs_the_exception_and_hides_its_text(caplog):
+def test_an_exception_is_logged_and_its_text_is_hidden(caplog):
     async def fail(*_):
         raise ValueError("a secret")
 
     async def main():
-        async with started(fail, expose_errors=False) as (server, call):
+        async with started(fail) as (server, call):
             assert await call(b"").details() == "the handler failed"
             assert server.nodes[0].statistics().handler_failures == 1
 

@@ -21,7 +21,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from tests.support.grpc_client import TIMEOUT_S
-from tests.support.servicers import ASYNC_KINDS, KINDS, SYNC_SERVERS, Note, services, serving
+from tests.support.servicers import ASYNC_KINDS, KINDS, Note, services, serving
 
 Code = grpc.StatusCode
 HEADERS = (("k", "1"), ("k", "2,3"), ("raw-bin", b"\x00,\xff"), ("raw-bin", b""))
@@ -196,11 +196,10 @@ def test_status_and_metadata_set_by_a_servicer_reach_the_client(stub, text, expe
     assert ending(unary(stub, text, metadata=HEADERS)) == expected
 
 
-def test_a_servicer_exception_gives_the_same_status_text_as_in_grpcio(stub):
-    cause = "Unexpected <class 'ValueError'>"
-    if stub.kind in SYNC_SERVERS:
-        cause = "Exception calling application"
-    assert ending(unary(stub, "bug")) == (Code.UNKNOWN, f"{cause}: boom", (), TRAILERS)
+def test_a_servicer_exception_gives_unknown_with_the_trailers(stub):
+    code, details, *metadata = ending(unary(stub, "bug"))
+    assert (code, metadata) == (Code.UNKNOWN, [(), TRAILERS])
+    assert ("boom" in details) == stub.kind.startswith("grpc.")
 
 
 def test_reserved_header_names_in_trailers_do_not_fail_the_call(stub):

@@ -308,11 +308,6 @@ def describe(_, context):
     return b""
 
 
-def bug_while_iterating(*_):
-    yield from ()
-    raise ValueError("boom")
-
-
 @on_both
 @pytest.mark.parametrize(
     ("method", "expected"),
@@ -324,10 +319,6 @@ def bug_while_iterating(*_):
         (extend_trailers, (Code.NOT_FOUND, "gone", (("a", "1"), ("b", "2"), ("c", "3")))),
         (describe, (Code.NOT_FOUND, "(None, None, None, False, 'NOT_FOUND')", ())),
         (lambda *_: None, (Code.INTERNAL, "Failed to serialize response!", ())),
-        (
-            grpc.unary_stream_rpc_method_handler(bug_while_iterating),
-            (Code.UNKNOWN, "Exception iterating responses: boom", ()),
-        ),
     ],
 )
 def test_aborts_and_servicer_errors_give_the_same_status_as_in_grpcios_server(

@@ -6,13 +6,8 @@ may still catch it, and then do the work after all, or raise an error that hides
 
 from __future__ import annotations
 
-from typing import Final
-
-from ztransport._errors import Error, HandlerFailure, Rejected
+from ztransport._errors import Error, HandlerFailure
 from ztransport._ztransport import sole_error
-
-_WITHHELD: Final = "a call that the handler made has failed"
-"""The text that rust/py/src/faults.rs sends for the same error without a block."""
 
 
 def reply_for(raised: Exception, *, is_exposed: bool) -> Exception:
@@ -20,12 +15,8 @@ def reply_for(raised: Exception, *, is_exposed: bool) -> Exception:
     error = sole_error(raised)
     if not isinstance(error, Error):
         return HandlerFailure(_described(raised)) if is_exposed else raised
-    is_nested_rejection = isinstance(error, Rejected) and not (
-        error._is_deliberate or error._is_passed_on
-    )
-    is_withheld = not is_exposed and (is_nested_rejection or error._has_escaped())
-    retry = "unknown" if error.retry_safe else error.retry
-    reply = Error(_WITHHELD if is_withheld else error.text, retry)
+    error = error._for_caller(is_exposed)
+    reply = Error(error.text, "unknown" if error.retry_safe else error.retry)
     reply.fault_code = error.fault_code
     return reply
 

@@ -410,7 +410,7 @@ def _status(call: Call, error: BaseException) -> Status:
     """Return the gRPC status that the client receives when its call ends with ``error``."""
     rest = error.split(trio.Cancelled)[1] if isinstance(error, BaseExceptionGroup) else error
     if rest is not None and not isinstance(rest, trio.Cancelled):
-        return Status.of(error)
+        return Status.of(error._for_caller() if isinstance(error, Error) else error)
     is_late = call.deadline is not None and trio.current_time() >= call.deadline
     return Status.DEADLINE_EXCEEDED if is_late else Status.CANCELLED
 

@@ -160,9 +160,13 @@ class Front(ABC):
         asked = call.caller, call.method, call.physical_tenant
         return all(table.may_try(*asked) for table in self._tables)
 
-    def _forward_allowed(self, call: Call) -> Awaitable[bytes]:
+    async def _forward_allowed(self, call: Call) -> bytes:
         self.node._allow_grpc_label(call.method)
-        return self._forward(call)
+        try:
+            return await self._forward(call)
+        except zt.Error as error:
+            error.passed_on()
+            raise
 
     async def _report_health(self, *, task_status: trio.TaskStatus[None]) -> None:
         self.node.set_health(reported := self.is_healthy)
@@ -177,7 +181,6 @@ class Front(ABC):
             return await self._proceed(_call(message, message.payload, None))
         except zt.Error as error:
             self._misconfigurations.note(message.subject, error)
-            error.passed_on()
             raise
 
     async def _job_stream(self, stream: zt.Stream) -> None:
@@ -191,7 +194,6 @@ class Front(ABC):
             return await self._proceed(call)
         except zt.Error as error:
             self._misconfigurations.note(call.method, error)
-            error.passed_on()
             raise
 
     @abstractmethod

@@ -19,7 +19,7 @@ from ztransport.grpc._metadata import encoded, pairs, received
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Self
+    from typing import Self, TypeGuard
 
     from ztransport._ztransport import Message
     from ztransport.grpc._metadata import Metadatum, Pairs
@@ -217,14 +217,14 @@ class BaseContext:
         error = sole_error(error) if isinstance(error, Exception) else error
         if self._abort is not None:
             return self._status()
-        if isinstance(error, Rejected | LimitExceeded):
+        if is_status(error):
             return error
         if error is self._unparsable:
             return ServicerFailure(INTERNAL, UNPARSABLE, error)
         return self._failure(error)
 
     def _failure(self, error: BaseException) -> Error | None:
-        return unexpected(error, self._number(), self._shared)
+        return unexpected(error, self._shared, self._number(), self._text())
 
     def _conclude(self, response: bytes | None, status: Error | None) -> bytes | None:
         """In the loop: set the trailers, then raise the status or return any unsent response."""
@@ -233,7 +233,7 @@ class BaseContext:
                 self._call.set_trailers(encoded(self._trailers))
         except Exception as error:
             if not isinstance(status, ServicerFailure):
-                status = unexpected(error, 0, self._shared)
+                status = unexpected(error, self._shared)
         if status is not None:
             try:
                 raise status
@@ -411,10 +411,21 @@ def encoding_of(compression: grpc.Compression | None) -> str | None:
     return None if compression is None else ENCODINGS[compression]
 
 
-def unexpected(error: BaseException, code: int, shared: Shared) -> ServicerFailure:
-    """Return the status that grpc.aio sends for an exception."""
-    text = f"Unexpected {type(error)}: {text_of(error)}" if shared.expose_errors else WITHHELD
-    return ServicerFailure(code or UNKNOWN, text, error)
+def is_status(error: BaseException) -> TypeGuard[Error]:
+    """Whether a servicer's exception decides the status, instead of being `unexpected`."""
+    if isinstance(error, Rejected):
+        return not error._has_escaped()
+    # The node tells the `LimitExceeded` of this call's own stream from that of a nested call.
+    return isinstance(error, LimitExceeded) or (isinstance(error, Error) and error._is_passed_on)
+
+
+def unexpected(
+    error: BaseException, shared: Shared, code: int = 0, details: str = ""
+) -> ServicerFailure:
+    """Return the status for an exception, with any code and details that the servicer has set."""
+    if shared.expose_errors:
+        details = f"Unexpected {type(error)}: {text_of(error)}"  # as grpc.aio words it
+    return ServicerFailure(code or UNKNOWN, details or WITHHELD, error)
 
 
 def text_of(error: BaseException) -> str:

@@ -16,7 +16,7 @@ import sniffio
 
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError, LimitExceeded, Rejected
+from ztransport._errors import ConfigurationError, Rejected
 from ztransport._ztransport import Message, sole_error
 from ztransport.config import COUNT_MAX, check_range
 from ztransport.grpc import _interceptors, _sync_call
@@ -26,6 +26,7 @@ from ztransport.grpc._context import (
     ServicerFailure,
     Shared,
     encoding_of,
+    is_status,
     unexpected,
 )
 from ztransport.grpc._metadata import CallDetails, Metadatum, received
@@ -148,9 +149,9 @@ class Services(_Base):
             handler = await self._intercept(details) if self._intercept else self._look_up(details)
             return self._method_of(handler, known)
         except Exception as error:
-            if isinstance(sole_error(error), Rejected | LimitExceeded):
+            if is_status(sole_error(error)):
                 raise
-            raise unexpected(error, 0, self._shared) from None
+            raise unexpected(error, self._shared) from None
 
     async def _serve(
         self, node: Node, method: Method | None, call: Message | Stream

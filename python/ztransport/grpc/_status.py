@@ -33,5 +33,5 @@ class Status(enum.IntEnum):
 
     @classmethod
     def of(cls, error: BaseException) -> Status:
-        """Return the status that a client gets when a handler raises ``error``."""
+        """Return the status that a client gets when a handler raises ``error`` as its own."""
         return cls(grpc_status(error))

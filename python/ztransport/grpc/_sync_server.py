@@ -169,10 +169,9 @@ class ThreadedServer(Server):
             try:
                 is_wanted = call in self._unstarted
                 found.append(variables.run(self._find_handler, details) if is_wanted else None)
-            except Rejected as error:
-                found.append(error)
             except BaseException as error:
-                found.append(ServicerFailure(UNKNOWN, "Error in service handler!", error))
+                failure = ServicerFailure(UNKNOWN, "Error in service handler!", error)
+                found.append(error if _context.is_status(error) else failure)
             self._shared.portal.soon(notifier.notify)
 
         queued = Queued(find)
@@ -181,7 +180,7 @@ class ThreadedServer(Server):
             await notifier.wait()
         finally:
             queued.job = lambda: None
-        if isinstance(found[0], Rejected):
+        if isinstance(found[0], Error):
             raise found.pop()
         return found[0]
 

@@ -86,4 +86,4 @@ pub use counters::{LATENCY_BOUNDS_MICROS, MethodCounters};
 pub use metadata::joined;
 pub use policy::Policy;
 pub use server::{Kind, Pattern, Server};
-pub use status::{STATUS_NAMES, status_code};
+pub use status::{NESTED_FAILURE, STATUS_NAMES, status_code};

@@ -12,6 +12,10 @@ pub(crate) struct Status {
     pub(crate) text: String,
 }
 
+/// Begins the text of a fault that a handler has not chosen, because it has escaped from a nested
+/// call. Only the text can mark that across ZT/1 hops. `ztransport/_errors.py` writes it.
+pub const NESTED_FAILURE: &str = "a call that the handler made has failed";
+
 pub(crate) const OK: u8 = 0;
 pub(crate) const CANCELLED: u8 = 1;
 pub(crate) const UNKNOWN: u8 = 2;
@@ -68,7 +72,10 @@ impl Status {
     /// selects a status itself by rejecting the call with a code from 1 to 16.
     #[must_use]
     pub(crate) fn of_fault(code: FaultCode, retry: Retry, text: &str) -> Self {
+        let is_rejection = matches!(code, FaultCode::Rejected(_));
         let number = match code {
+            // A client would act on the code as on the handler's own, and might repeat its work.
+            _ if !is_rejection && text.starts_with(NESTED_FAILURE) => UNKNOWN,
             FaultCode::HandlerFailure | FaultCode::Other(_) => UNKNOWN,
             FaultCode::NoHandler => UNIMPLEMENTED,
             FaultCode::NotAuthorized => PERMISSION_DENIED,
@@ -86,7 +93,7 @@ impl Status {
                 _ => UNKNOWN,
             },
         };
-        let text = match text.is_empty() && !matches!(code, FaultCode::Rejected(_)) {
+        let text = match text.is_empty() && !is_rejection {
             true => code.to_string(),
             false => text.to_owned(),
         };
@@ -161,8 +168,8 @@ impl Status {
 
 /// The status code that a gRPC client gets for a fault.
 #[must_use]
-pub fn status_code(code: FaultCode, retry: Retry) -> u8 {
-    Status::of_fault(code, retry, "").code
+pub fn status_code(code: FaultCode, retry: Retry, text: &str) -> u8 {
+    Status::of_fault(code, retry, text).code
 }
 
 #[cfg(test)]
@@ -196,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_rejection_code_without_the_wire_offset_gets_the_same_status_as_with_it() {
-        let status = |code| status_code(FaultCode::Rejected(code), Retry::Failed);
+        let status = |code| status_code(FaultCode::Rejected(code), Retry::Failed, "");
         assert_eq!((status(0), status(5), status(900)), (UNKNOWN, 5, UNKNOWN));
     }
 

@@ -31,7 +31,7 @@ impl Fault {
     /// Returns the text for a stream reset, which is never the reserved one if work has begun.
     pub(crate) fn reset_text(&self) -> &str {
         match self.text == NOT_STARTED && self.retry != Retry::NotStarted {
-            true => "a call that the handler made has failed",
+            true => ztransport_grpc::NESTED_FAILURE,
             false => &self.text,
         }
     }
@@ -59,18 +59,14 @@ pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
     fault
 }
 
-/// Like [`to_fault`], but if the error comes from a call that the handler itself made and did not
-/// catch, its text is hidden unless `expose` is set. That text may name internal services.
+/// Like [`to_fault`], but `Error._for_caller` first replaces an error that has escaped from a call
+/// that the handler itself made.
 pub(crate) fn to_handler_fault(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Fault> {
-    let mut fault = to_fault(error, expose);
-    if is_ours(error)? && error.call_method0("_has_escaped")?.is_truthy()? {
-        // The text of `NotSupported` need not be hidden: it never comes from another peer, and
-        // concerns only the handler's own code.
-        if !expose && !error.is_instance(&class(error.py(), "NotSupported")?)? {
-            "a call that the handler made has failed".clone_into(&mut fault.text);
-        }
+    if !is_ours(error)? {
+        return Ok(to_fault(error, expose));
     }
-    Ok(fault)
+    let sent = error.call_method1(intern!(error.py(), "_for_caller"), (expose,))?;
+    Ok(to_fault(&sent, expose))
 }
 
 /// Whether an exception is a handler's intended error reply, such as `Rejected`, and so is not
@@ -84,7 +80,7 @@ pub(crate) fn is_regular(error: &Bound<'_, PyAny>) -> PyResult<bool> {
 #[pyfunction]
 pub(crate) fn grpc_status(error: &Bound<'_, PyAny>) -> u8 {
     let fault = to_fault(error, false);
-    ztransport_grpc::status_code(fault.code, fault.retry)
+    ztransport_grpc::status_code(fault.code, fault.retry, &fault.text)
 }
 
 fn relayed(error: &Bound<'_, PyAny>) -> PyResult<Option<Fault>> {
