@@ -1,27 +1,30 @@
 """The gossip codec: typed messages, their encoding, and sealing.
 
-It is for other implementations of docs/protocol/gossip.md. It is stateless, so the caller must
-ensure the following:
+It is for other implementations of docs/protocol/gossip.md. It keeps no protocol state, so the
+caller must ensure the following:
 
 - Never seal twice with the same key, sender and counter, which would reuse a nonce. Pick a random
   sender id for every run of a process, count from 1, and do not carry a counter across a fork.
 - Accept each counter of a sender only once. `open` does not detect replays.
 - Use nothing from a datagram until both `open` and `decode` have succeeded.
 
-Send ``seal(encode(messages), …)``, and read ``decode(open(datagram, …).body)``.
+Send ``seal(encode(messages), …)``, and read ``decode(open(datagram, …).body)``. Messages are
+frozen dataclasses.
+
+Each thread caches up to 8 cluster keys, and 16,384 sender keys derived from them. A key stays in
+memory until it is evicted or its thread ends, and is then overwritten.
 """
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from types import MappingProxyType
-from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeAlias
+from typing import ClassVar, Final, Literal, NamedTuple, TypeAlias, TypeVar
 
 from ztransport import _ztransport
 from ztransport._errors import ConfigurationError
-from ztransport.cluster import _base as membership
+from ztransport._native_dataclass import adopt
+from ztransport.cluster._base import encoded, key_bytes
 from ztransport.cluster._views import MemberState
 from ztransport.config import check_range
 
@@ -43,7 +46,19 @@ REACH_DATAGRAM: Final = 1
 REACH_STREAM: Final = 2
 """In ``Alive.reach``: the member accepts gossip over connections."""
 
+_T = TypeVar("_T")
 
+_new_tuple: Final = tuple.__new__
+"""Builds a named tuple without its own constructor, which is Python code."""
+
+
+def _native(model: type[_T]) -> type[_T]:
+    native = _ztransport.gossip_class(model.__name__)
+    # The manual is built with the extension's stub, which has no classes.
+    return model if native is None else adopt(model, native)
+
+
+@_native
 @dataclass(frozen=True, slots=True)
 class Ping:
     """Requests an `Ack` with the same sequence number."""
@@ -56,6 +71,7 @@ class Ping:
     """The digest of the sender's view: 64 bits."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Ack:
     """Replies to a ping, or reports that an indirect ping succeeded."""
@@ -68,6 +84,7 @@ class Ack:
     """The digest of the sender's view."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class PingRequest:
     """Requests that the receiver ping a third member."""
@@ -80,6 +97,7 @@ class PingRequest:
     """The id of the member to ping."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Nack:
     """Reports that an indirect ping has had no reply so far."""
@@ -90,6 +108,7 @@ class Nack:
     """The number of the request."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Alive:
     """A member's description."""
@@ -129,6 +148,7 @@ class _Rumour:
     """The member's incarnation at that time; in a refutation, its new one."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Suspect(_Rumour):
     """A member did not reply to a probe."""
@@ -141,6 +161,7 @@ class Suspect(_Rumour):
     """The accuser's local health score at that time; 0 is healthy."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Dead(_Rumour):
     """A member did not refute in time."""
@@ -151,6 +172,7 @@ class Dead(_Rumour):
     """The id of the member whose suspicion timed out."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Left(_Rumour):
     """A member left gracefully."""
@@ -159,6 +181,7 @@ class Left(_Rumour):
     """The type code of this message on the wire."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Refute(_Rumour):
     """A member is alive, and its description has not changed."""
@@ -169,6 +192,7 @@ class Refute(_Rumour):
     """The incarnation in which its description changed last."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Digest:
     """A digest of the sender's member list. The receiver replies with the entries that differ.
@@ -187,6 +211,7 @@ class Digest:
     """The 256 half digests, one per bucket, each as 4 bytes in little-endian order."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Part:
     """Marks a datagram as part of the response to a `Digest`.
@@ -215,6 +240,7 @@ class Summary(NamedTuple):
     """The incarnation in which the member's description changed last."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Summaries:
     """The states of the members in the buckets whose digests differ."""
@@ -225,6 +251,7 @@ class Summaries:
     """One summary per member."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Want:
     """Requests the descriptions of members."""
@@ -235,6 +262,7 @@ class Want:
     """The ids of those members."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class Hello:
     """The first message to an address whose member is unknown."""
@@ -247,6 +275,7 @@ class Hello:
     """The sender's name."""
 
 
+@_native
 @dataclass(frozen=True, slots=True)
 class HelloReply:
     """Replies to a `Hello`."""
@@ -274,12 +303,6 @@ Message: TypeAlias = (
     | Summaries | Want | Hello | HelloReply
 )  # fmt: skip
 
-_CLASSES: Final = (
-    Ping, Ack, PingRequest, Nack, Alive, Suspect, Dead, Left, Refute, Digest, Part, Summaries, Want,
-    Hello, HelloReply,
-)  # fmt: skip
-_BY_CODE: Final[dict[int, Any]] = {kind.code: kind for kind in _CLASSES}
-
 
 class Opened(NamedTuple):
     """An authenticated and decrypted datagram."""
@@ -302,7 +325,7 @@ def encode(messages: Iterable[Message]) -> bytes:
     Raises `ConfigurationError` for a field out of its range and `LimitExceeded` for a body that
     fits no datagram. (docs/protocol/gossip.md, G-11 to G-14)
     """
-    return _ztransport.gossip_encode([_fields(message) for message in messages])
+    return _ztransport.gossip_encode(messages, encoded)
 
 
 def decode(body: bytes) -> list[Message]:
@@ -310,7 +333,7 @@ def decode(body: bytes) -> list[Message]:
 
     The whole body is validated first. Raises `ProtocolError` for the first violation.
     """
-    return [_message(*fields) for fields in _ztransport.gossip_decode(body)]
+    return _ztransport.gossip_decode(body, Summary)
 
 
 def seal(
@@ -329,27 +352,22 @@ def seal(
 
     ``key`` is the cluster key of ``epoch``: 32 bytes, or `None` for plaintext. ``sender`` is a
     nonzero 64-bit id. ``counter`` is 1 to 2^48 - 1 and must increase with every datagram of that
-    sender. The sender's key is derived on every call (HKDF-SHA256, RFC 5869). Raises
-    `ConfigurationError` or `LimitExceeded`. (docs/protocol/gossip.md, G-1 to G-5)
+    sender. Raises `ConfigurationError` or `LimitExceeded`. (docs/protocol/gossip.md, G-1 to G-5)
     """
-    for name, value, least, bits in (
-        ("sender", sender, 1, 64),
-        ("counter", counter, 1, 48),
-        ("receiver", receiver, 0, 64),
-        ("epoch", epoch, 0, 8),
-    ):
-        check_range(name, value, least, (1 << bits) - 1)
-    return _ztransport.gossip_seal(
-        body,
-        key=None if key is None else membership.key_bytes(key),
-        cluster=cluster,
-        sender=sender,
-        counter=counter,
-        receiver=receiver,
-        epoch=epoch,
-        kind=kind,
-        cipher=cipher,
-    )
+    if type(key) is not bytes and key is not None:
+        key = key_bytes(key)
+    try:
+        return _ztransport.gossip_seal(
+            body, key, cluster, sender, counter, receiver, epoch, kind, cipher
+        )
+    except (TypeError, OverflowError, ConfigurationError) as error:
+        refusal = error
+    # These checks name the argument, and cost more than sealing.
+    check_range("sender", sender, 1, 2**64 - 1)
+    check_range("counter", counter, 1, 2**48 - 1)
+    check_range("receiver", receiver, 0, 2**64 - 1)
+    check_range("epoch", epoch, 0, 255)
+    raise refusal
 
 
 def open(  # noqa: A001 the word of the field
@@ -366,27 +384,7 @@ def open(  # noqa: A001 the word of the field
     Raises `ProtocolError` if it is forged, sealed for another member, cluster or epoch, or
     plaintext where a sealed one is expected or the reverse. Do not respond to such a datagram.
     """
-    fields = _ztransport.gossip_open(
-        datagram, key=key, cluster=cluster, receiver=receiver, epoch=epoch, cipher=cipher
-    )
-    return Opened(*fields)
-
-
-def _fields(message: Message) -> tuple[Any, ...]:
-    if type(message) not in _CLASSES:
-        text = f"a body must hold messages such as Ping or Alive, not {type(message).__name__}"
-        raise ConfigurationError(text)
-    values = [getattr(message, field.name) for field in dataclasses.fields(message)]
-    if isinstance(message, Alive):
-        values[-1] = dict(membership.encoded(message.properties))
-    return (message.code, *values)
-
-
-def _message(code: int, *fields: Any) -> Message:
-    *rest, last = fields
-    if code == Summaries.code:
-        last = tuple(Summary(*member) for member in last)
-    elif code == Alive.code:
-        last = MappingProxyType(last)
-    made: Message = _BY_CODE[code](*rest, last)
-    return made
+    if type(key) is not bytes and key is not None:
+        key = key_bytes(key)
+    fields = _ztransport.gossip_open(datagram, key, cluster, receiver, epoch, cipher)
+    return _new_tuple(Opened, fields)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import hypothesis
+import psutil
 import pytest
 from hypothesis import strategies as st
 
@@ -198,3 +199,41 @@ def test_encrypting_a_datagram_with_invalid_arguments_raises_configuration_error
 def test_fifty_suspect_messages_fit_in_a_1200_byte_datagram() -> None:
     suspicions = [gossip.Suspect(sid, 1, 7, 0) for sid in range(1, 59)]
     assert len(gossip.encode(suspicions)) + gossip.ENVELOPE_BYTES <= 1_200
+
+
+@pytest.mark.parametrize(
+    "other",
+    [{"key": bytes(32)}, {"key": None}, {"cluster": "other"}, {"cipher": "aes-256-gcm"},
+     {"epoch": 1}],
+)  # fmt: skip
+def test_a_cached_key_serves_only_the_arguments_that_it_was_derived_from(other):
+    choices = [SEALED, SEALED | other]
+    datagrams = [gossip.seal(b"x", sender=1, counter=1, **chosen) for chosen in choices]
+    for datagram, right, wrong in zip(datagrams, choices, reversed(choices), strict=True):
+        assert gossip.open(datagram, **right).body == b"x"
+        with pytest.raises(_errors.ProtocolError):
+            gossip.open(datagram, **wrong)
+
+
+def test_a_key_that_is_changed_in_place_is_another_key():
+    changing = SEALED | {"key": bytearray(KEY)}
+    datagram = gossip.seal(b"", sender=1, counter=1, **changing)
+    changing["key"][0] ^= 1
+    with pytest.raises(_errors.ProtocolError):
+        gossip.open(datagram, **changing)
+
+
+@pytest.mark.slow
+def test_the_cache_of_keys_stays_bounded_and_right_however_many_keys_are_used():
+    def use(numbers):
+        for number in numbers:
+            chosen = SEALED | {"key": (number // 20_000 + number % 2).to_bytes(32)}
+            datagram = gossip.seal(b"", sender=number, counter=1, **chosen)
+            assert gossip.open(datagram, **chosen).sender == number
+        return psutil.Process().memory_info().rss
+
+    first = gossip.seal(b"", sender=1, counter=1, **SEALED)
+    filled = use(range(1, 20_000))
+    # Without eviction, these would take over 100 MB.
+    assert use(range(20_000, 200_000)) - filled < 20e6
+    assert gossip.seal(b"", sender=1, counter=1, **SEALED) == first

@@ -267,25 +267,39 @@ impl Keyring {
     /// known yet. The cluster key numbered `epoch` must be installed. Without keys the body stays
     /// plaintext, padded to the same length.
     pub fn seal(&self, kind: Kind, epoch: u8, counter: u64, receiver: u64, out: &mut Vec<u8>) {
-        let sealed = self.is_sealed();
+        let entry = self.entries.iter().find(|entry| entry.epoch == epoch);
         let header = Header {
-            kind: if sealed { kind } else { kind.to_plain() },
+            kind,
             epoch,
             sid: self.sid,
             counter,
+        };
+        self.seal_as(entry.map(|entry| &entry.own), header, receiver, out);
+    }
+
+    /// Like [`Keyring::seal`], for the sender that `header` names. `key` is that sender's key, or
+    /// `None` in plaintext.
+    pub fn seal_as(
+        &self,
+        key: Option<&SenderKey>,
+        mut header: Header,
+        receiver: u64,
+        out: &mut Vec<u8>,
+    ) {
+        if key.is_none() {
+            assert!(!self.is_sealed(), "the key of this epoch is not installed");
+            header.kind = header.kind.to_plain();
         }
-        .encode();
+        let encoded = header.encode();
         let (head, body) = out.split_at_mut(HEADER_BYTES);
-        head.copy_from_slice(&header);
-        let Some(entry) = self.entries.iter().find(|entry| entry.epoch == epoch) else {
-            assert!(!sealed, "the key of this epoch is not installed");
+        head.copy_from_slice(&encoded);
+        let Some(key) = key else {
             return out.extend_from_slice(&self.trailer(receiver));
         };
-        let aad = Aad::from(self.associated(&header, receiver));
-        let tag = entry
-            .own
+        let aad = Aad::from(self.associated(&encoded, receiver));
+        let tag = key
             .key
-            .seal_in_place_separate_tag(nonce(counter), aad, body)
+            .seal_in_place_separate_tag(nonce(header.counter), aad, body)
             .expect("a datagram is far shorter than the cipher's limit");
         out.extend_from_slice(tag.as_ref());
     }

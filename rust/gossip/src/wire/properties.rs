@@ -47,18 +47,25 @@ impl<'a> Properties<'a> {
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Vec<u8>, Misuse> {
         let mut pairs: Vec<(K, V)> = pairs.into_iter().collect();
-        pairs.sort_by(|a, b| a.0.as_ref().cmp(b.0.as_ref()));
         let mut out = Vec::new();
-        for (key, value) in &pairs {
-            put_pair(&mut out, key.as_ref(), value.as_ref())?;
-        }
-        Self::check(&out).map(|()| out)
+        Properties::encode_into(&mut pairs, &mut out)?;
+        Ok(out)
     }
 
-    fn check(bytes: &[u8]) -> Result<(), Misuse> {
-        Properties::new(bytes)
-            .map(|_| ())
-            .map_err(|error| Misuse::Properties(error.0))
+    /// Sorts key-value pairs, and encodes them in place of the content of `out`.
+    ///
+    /// # Errors
+    /// As for [`Properties::encode`].
+    pub fn encode_into<K: AsRef<str>, V: AsRef<[u8]>>(
+        pairs: &mut [(K, V)],
+        out: &'a mut Vec<u8>,
+    ) -> Result<Self, Misuse> {
+        pairs.sort_unstable_by(|a, b| a.0.as_ref().cmp(b.0.as_ref()));
+        out.clear();
+        for (key, value) in &*pairs {
+            put_pair(out, key.as_ref(), value.as_ref())?;
+        }
+        Self::new(out).map_err(|error| Misuse::Properties(error.0))
     }
 
     /// Iterates over the key-value pairs in key order.

@@ -1,15 +1,16 @@
-//! Sealing and opening of gossip datagrams, exposed for `ztransport.gossip`.
+//! Sealing and opening of gossip datagrams.
 
+use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyTuple};
 use ztransport_gossip::limits::{
     COUNTER_MAX, DATAGRAM_BYTES_CEILING, ENVELOPE_BYTES, HEADER_BYTES,
 };
-use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing};
+use ztransport_gossip::seal::Cipher;
 use ztransport_gossip::wire::{Header, Kind};
 
-use crate::cluster::codec::malformed;
+use super::keys::{Secret, with_keys};
+use super::malformed;
 use crate::cluster::misuse;
 use crate::errors;
 
@@ -21,16 +22,14 @@ const KINDS: [(&str, Kind); 3] = [
 
 /// Return a gossip datagram for ``receiver``: header, sealed body and authentication tag.
 #[pyfunction]
-#[pyo3(signature = (body, *, key, cluster, sender, counter, receiver, epoch, kind, cipher))]
 #[expect(
     clippy::too_many_arguments,
-    reason = "they are keyword arguments in Python"
+    reason = "they are those of the Python function"
 )]
-#[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
 pub(crate) fn gossip_seal<'py>(
     py: Python<'py>,
     body: &[u8],
-    key: Option<PyBackedBytes>,
+    key: Option<&[u8]>,
     cluster: &str,
     sender: u64,
     counter: u64,
@@ -54,26 +53,35 @@ pub(crate) fn gossip_seal<'py>(
         let text = format!("a datagram must have at most {DATAGRAM_BYTES_CEILING} bytes");
         return Err(errors::error(py, "LimitExceeded", &text, None));
     }
-    let keyring = keyring(py, key.as_deref(), cluster, sender, epoch, cipher)?;
-    let mut out = vec![0; HEADER_BYTES];
+    let mut out = Vec::with_capacity(body.len() + ENVELOPE_BYTES);
+    out.resize(HEADER_BYTES, 0);
     out.extend_from_slice(body);
-    keyring.seal(*kind, epoch, counter, receiver, &mut out);
+    let header = Header {
+        kind: *kind,
+        epoch,
+        sid: sender,
+        counter,
+    };
+    let secret = secret(py, key, cluster, epoch, cipher)?;
+    let sealed = with_keys(secret, sender, |keyring, key| {
+        keyring.seal_as(key, header, receiver, &mut out);
+        Some(())
+    });
+    sealed.map_err(|error| misuse(py, &error))?;
     Ok(PyBytes::new(py, &out))
 }
 
 /// Authenticate and decrypt a gossip datagram; return kind, epoch, sender, counter and body.
 #[pyfunction]
-#[pyo3(signature = (datagram, *, key, cluster, receiver, epoch, cipher))]
-#[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
 pub(crate) fn gossip_open<'py>(
     py: Python<'py>,
     datagram: &[u8],
-    key: Option<PyBackedBytes>,
+    key: Option<&[u8]>,
     cluster: &str,
     receiver: u64,
     epoch: u8,
     cipher: &str,
-) -> PyResult<(&'static str, u8, u64, u64, Bound<'py, PyBytes>)> {
+) -> PyResult<Bound<'py, PyTuple>> {
     let header = Header::decode(datagram);
     let header = header.ok_or_else(|| malformed(py, "the header is not gossip's"))?;
     if header.kind.is_plain() != key.is_none() {
@@ -84,46 +92,50 @@ pub(crate) fn gossip_open<'py>(
         let text = format!("the datagram is of key epoch {}, not {epoch}", header.epoch);
         return Err(malformed(py, &text));
     }
-    // This keyring only decrypts. Its own sender id is used only for encrypting, so any value will
-    // do.
-    let keyring = keyring(py, key.as_deref(), cluster, header.sid, epoch, cipher)?;
-    let sender = keyring.sender_key(epoch, header.sid);
-    let mut bytes = datagram.to_vec();
-    let body = keyring.open(sender.as_ref(), &header, receiver, &mut bytes);
+    let secret = secret(py, key, cluster, epoch, cipher)?;
+    let bytes = &mut datagram.to_vec();
+    let body = with_keys(secret, header.sid, |keyring, key| {
+        keyring.open(key, &header, receiver, bytes)
+    });
+    let body = body.map_err(|error| misuse(py, &error))?;
     let body = body.ok_or_else(|| {
         malformed(
             py,
             "authentication failed: forged, or sealed for another member",
         )
     })?;
-    let name = KINDS
-        .iter()
-        .find(|(_, kind)| *kind == header.kind || kind.to_plain() == header.kind);
-    let name = name.map_or("sealed", |(name, _)| *name);
+    let is = |kind: Kind| header.kind == kind || header.kind == kind.to_plain();
+    let name = if is(Kind::Hello) {
+        intern!(py, "hello")
+    } else if is(Kind::HelloReply) {
+        intern!(py, "hello_reply")
+    } else {
+        intern!(py, "sealed")
+    };
     let body = PyBytes::new(py, body);
-    Ok((name, header.epoch, header.sid, header.counter, body))
+    (name, header.epoch, header.sid, header.counter, body).into_pyobject(py)
 }
 
-fn keyring(
+fn secret<'a>(
     py: Python<'_>,
-    key: Option<&[u8]>,
-    cluster: &str,
-    sid: u64,
+    key: Option<&'a [u8]>,
+    cluster: &'a str,
     epoch: u8,
     cipher: &str,
-) -> PyResult<Keyring> {
-    let word = if key.is_some() { "cluster-key" } else { "none" };
-    let chosen = Sealing::choose(key.map(|key| (epoch, key)), Some(word));
-    let mut sealing = chosen.map_err(|error| misuse(py, &error))?;
-    if let Sealing::ClusterKey { cipher: place, .. } = &mut sealing {
-        *place = match cipher {
-            "chacha20-poly1305" => Cipher::ChaCha20Poly1305,
-            "aes-256-gcm" => Cipher::Aes256Gcm,
-            _ => {
-                let text = "cipher must be chacha20-poly1305 or aes-256-gcm";
-                return Err(errors::configuration(py, text));
-            }
-        };
-    }
-    Ok(Keyring::new(Label::of(cluster), &sealing, sid))
+) -> PyResult<Secret<'a>> {
+    let cipher = match cipher {
+        "chacha20-poly1305" => Cipher::ChaCha20Poly1305,
+        "aes-256-gcm" => Cipher::Aes256Gcm,
+        _ if key.is_none() => Cipher::default(),
+        _ => {
+            let text = "cipher must be chacha20-poly1305 or aes-256-gcm";
+            return Err(errors::configuration(py, text));
+        }
+    };
+    Ok(Secret {
+        key,
+        cluster,
+        epoch,
+        cipher,
+    })
 }
