@@ -41,7 +41,7 @@ def run(app: Callable[..., Any], program: str, arguments: Sequence[str] | None) 
         leave(f"{program}: no module {name}: pip install {name}", MISTAKE)
     except (zt.Error, OSError, UnicodeError) as error:
         leave(f"{program}: {error}", MISTAKE)
-    except typer.Abort:
+    except (typer.Abort, KeyboardInterrupt):
         code = INTERRUPTED
     except BaseExceptionGroup as group:  # Trio's nurseries wrap a Ctrl-C
         if group.split(KeyboardInterrupt)[1] is not None:
