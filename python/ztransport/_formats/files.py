@@ -6,15 +6,14 @@ Every function raises `ConfigurationError` that names the file and never quotes 
 from __future__ import annotations
 
 import io
-import json
 import os
 import re
-import tomllib
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ztransport._errors import ConfigurationError, redacted
 
 if TYPE_CHECKING:
+    import json
     from collections.abc import Iterable
 
 AnyPath: TypeAlias = "str | os.PathLike[str]"
@@ -111,6 +110,8 @@ def value_of(text: str) -> str:
 
 def parse_json(place: AnyPath, content: bytes, remedy: str) -> dict[str, Any]:
     """Parse a JSON object. ``place`` names the content in errors."""
+    import json  # Every node needs this module, and few need a parser.
+
     text = decode(place, content)
     try:
         document = json.loads(text)
@@ -140,6 +141,8 @@ def _json_mistake(error: json.JSONDecodeError) -> str:
 
 def read_toml(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> dict[str, Any]:
     """Read a TOML file."""
+    import tomllib
+
     text = read_text(path, remedy, bytes_max)
     # Refuse deeply dotted keys before parsing: tomllib needs quadratic time and memory for them.
     if _DEEP_KEY.search(text):

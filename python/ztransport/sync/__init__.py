@@ -12,12 +12,11 @@ One background thread serves all nodes of the process, and any thread may use th
 survive ``os.fork()``: open a new one in the child.
 """
 
+import typing as _typing
+
 from ztransport import __version__ as __version__
-from ztransport import gossip
-from ztransport._shared import *  # noqa: F403
+from ztransport import _shared
 from ztransport._shared import __all__ as __all__
-from ztransport.sync._cluster import Cluster, KeyRotation, MemberEvents, open_cluster
-from ztransport.sync._group import Group, open_group
 from ztransport.sync._loop import timeout
 from ztransport.sync._node import Handler, Node, open_node
 from ztransport.sync._peer import Message, Peer, Reply, Stream
@@ -40,4 +39,22 @@ __all__ += (
     "open_group",
     "open_node",
     "timeout",
+)
+
+if _typing.TYPE_CHECKING:
+    from ztransport import gossip
+    from ztransport._shared import *  # noqa: F403
+    from ztransport.sync._cluster import Cluster, KeyRotation, MemberEvents, open_cluster
+    from ztransport.sync._group import Group, open_group
+
+_shared.export(
+    globals(),
+    lazy={
+        "Cluster": "ztransport.sync._cluster",
+        "Group": "ztransport.sync._group",
+        "KeyRotation": "ztransport.sync._cluster",
+        "MemberEvents": "ztransport.sync._cluster",
+        "open_cluster": "ztransport.sync._cluster",
+        "open_group": "ztransport.sync._group",
+    },
 )
