@@ -42,7 +42,7 @@ def adopt(model: type[_T], native: Any) -> type[_T]:
     native.__reduce__ = lambda self: (native, tuple(_picklable(getattr(self, n)) for n in names))
     native.__setattr__, native.__delattr__ = _refuse_assignment, _refuse_deletion
 
-    def rebase(cls: Any, **options: Any) -> None:
+    def rebase(cls: Any, /, **options: Any) -> None:
         super(native, cls).__init_subclass__(**options)
         if native in cls.__bases__ and _WRITABLE not in vars(cls):
             writable = _writable(model, native, names)
