@@ -99,6 +99,8 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the test of mixed versions builds the last release
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

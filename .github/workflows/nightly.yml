@@ -15,8 +15,6 @@ jobs:
     timeout-minutes: 300
     steps:
       - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0 # the test of mixed versions builds earlier releases
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

@@ -76,7 +76,7 @@ def test_the_stress_command_lifts_the_time_limit_of_ordinary_tests(tmp_path):
     (tmp_path / "report_limit.py").write_text(
         "def pytest_configure(config): print('limit', config.getini('faulthandler_timeout'))"
     )
-    command = [sys.executable, "-m", "tests.stress", "mixed_versions", "--collect-only"]
+    command = [sys.executable, "-m", "tests.stress", "steady_load", "--collect-only"]
     command += ["-preport_limit", f"--record={tmp_path}/record.json"]
     variables = {**os.environ, "PYTHONPATH": str(tmp_path)}
     ran = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, check=True)

@@ -1,4 +1,4 @@
-"""A server, gateway or client process. Every build runs this file, so it uses only released API."""
+"""The process of one role. Both builds run this file, so it uses only released API."""
 
 import json
 import logging
@@ -7,8 +7,11 @@ from contextlib import AsyncExitStack
 from functools import partial
 
 import trio
+import trio.testing
 
 import ztransport as zt
+from ztransport import pubsub
+from ztransport.broker import open_broker
 from ztransport.gateway import open_gateway
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -127,8 +130,8 @@ async def leaving_early(peer):
 
 
 async def first_results(peer):
-    """Abandon 5,000 streams quickly: more than the 2,024 resets that 0.1.0 tolerates in a burst."""
-    for _ in range(5_000):
+    """Abandon more streams than a node may reset in a burst before they are served (W-39)."""
+    for _ in range(2_500):
         async with open_stream(peer, "results", 3, 10) as stream:
             stream.finish()
             await anext(stream)
@@ -163,6 +166,32 @@ async def gateway(broker):
         await until_input_ends(made.node)
 
 
+async def broker():
+    async with open_broker("127.0.0.1:0", node_id="broker", **SETTINGS) as made:
+        await until_input_ends(made.node)
+
+
+async def library():
+    print(zt.__file__, flush=True)
+
+
+async def subscriber(address):
+    """Publish numbers, read them back through two subscriptions in turn, and print them."""
+    numbers = []
+    async with zt.open_node(None, node_id="client", **SETTINGS) as node:
+        peer = await node.connect(address)
+        with trio.fail_after(HANG_SECONDS):
+            async with pubsub.subscribe(peer, "numbers") as messages:
+                for payload in payloads(500, 10_000):
+                    await pubsub.publish(peer, "numbers", payload)
+                first = [await anext(messages) for _ in range(250)]
+            numbers += [int(message.payload) for message in first]
+            position = first[-1].position
+            async with pubsub.subscribe(peer, "numbers", position=position) as messages:
+                numbers += [int((await anext(messages)).payload) for _ in range(250)]
+    print(json.dumps(numbers), flush=True)
+
+
 async def until_input_ends(node):
     print(node.address, flush=True)
     await trio.to_thread.run_sync(sys.stdin.read)
@@ -178,7 +207,19 @@ async def client(address, *callers):
         for name in SCENARIOS
         for caller in callers
     }
+    errors["a drain"] = await drain(address)
     print(json.dumps(errors), flush=True)
+
+
+async def drain(address):
+    """Drain with requests in flight. Return an error unless they all get their replies."""
+    async with zt.open_node(None, node_id="client", **SETTINGS) as node:
+        peer = await node.connect(address)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(requests, 100, 100, peer)
+            await trio.testing.wait_all_tasks_blocked()
+            is_clean = await node.drain(HANG_SECONDS)
+    return None if is_clean else "the drain was not clean"
 
 
 async def attempt(address, name, caller):
@@ -198,4 +239,5 @@ async def attempt(address, name, caller):
 
 if __name__ == "__main__":
     logging.disable(logging.WARNING)
-    trio.run({"server": server, "gateway": gateway, "client": client}[sys.argv[1]], *sys.argv[2:])
+    roles = {role.__name__: role for role in (server, gateway, broker, client, subscriber, library)}
+    trio.run(roles[sys.argv[1]], *sys.argv[2:])

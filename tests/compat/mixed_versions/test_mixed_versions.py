@@ -1,96 +1,99 @@
-"""What works between nodes of a released build also works if some run the current build."""
+"""Nodes of the last release and of this checkout work together, in both directions."""
 
 import itertools
 import json
+import os
 import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
 from tests.support.tree import ROOT
-from tests.support.versions import RELEASED
 
-pytestmark = pytest.mark.stress
+pytestmark = pytest.mark.tools
 
-NODE = ROOT / "tests/stress/mixed_versions/node.py"
-MEMBERS = ROOT / "tests/stress/mixed_versions/members.py"
+HERE = Path(__file__).parent
+RELEASE = ROOT / "target/last-release"
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
 WAIT_SECONDS = 30
-ROLES = [("client", "server"), ("client", "gateway", "server")]
 
 
-def build_release(release):
-    """Install the released commit into an environment of its own, once; return its interpreter."""
-    commit = RELEASED[release]
-    folder = ROOT / "target" / f"release-{release}"
-    python, stamp = folder / "venv/bin/python", folder / "installed"
-    if not stamp.exists():
-        print(f"Building {release} in {folder}: this takes some minutes", flush=True)
-        folder.mkdir(parents=True, exist_ok=True)
-        source = folder / "source.tar"
-        for command in (
-            ["git", "archive", "--prefix=source/", f"--output={source}", commit],
-            [sys.executable, "-m", "venv", folder / "venv"],
-            [python, "-m", "pip", "install", "--quiet", source],
-        ):
-            subprocess.run(command, cwd=ROOT, check=True)
-        stamp.touch()
-    return python
+@pytest.fixture(autouse=True)
+def _installed_release():
+    if not (RELEASE / "commit").exists():
+        pytest.skip("`make test-all` builds the last release")
 
 
-def exchange(client, *others):
-    """Run all scenarios, and return the error or None of each.
+def launch(build, program, *arguments):
+    """Start a program of this folder with the "old" library or the "new" one."""
+    variables = dict(os.environ)
+    if build == "old":
+        variables["PYTHONPATH"] = str(RELEASE / "lib")
+    return subprocess.Popen([sys.executable, HERE / program, *arguments], env=variables, **PIPES)
 
-    The arguments are the interpreters of the client, optionally a gateway, and the server.
-    """
+
+def mixes(count):
+    """Run a test with each assignment of builds to `count` roles that uses both builds."""
+    every = itertools.product(("old", "new"), repeat=count)
+    return pytest.mark.parametrize(
+        "builds", [one for one in every if len(set(one)) > 1], ids="-".join
+    )
+
+
+@pytest.fixture
+def start():
+    """Start a role, and return the first line that it prints."""
     with ExitStack() as processes:
 
-        def start(python, *arguments):
-            process = processes.enter_context(subprocess.Popen([python, NODE, *arguments], **PIPES))
+        def start(build, *arguments):
+            process = processes.enter_context(launch(build, "node.py", *arguments))
             line = process.stdout.readline().strip()
-            assert line, f"the {arguments[0]} has failed"
+            assert line, f"the {build} {arguments[0]} has failed"
             return line
 
-        address, callers = start(others[-1], "server"), ["client", "server"]
-        if len(others) > 1:
-            address, callers = start(others[0], "gateway", address), ["client"]
-        return json.loads(start(client, "client", address, *callers))
+        yield start
 
 
-def pytest_generate_tests(metafunc):
-    metafunc.parametrize("old", metafunc.config.getoption("old") or list(RELEASED))
+def failures(line):
+    errors = json.loads(line)
+    assert errors
+    return {name: error for name, error in errors.items() if error}
 
 
-@pytest.mark.parametrize("roles", ROLES, ids="-".join)
-def test_scenarios_that_pass_with_only_old_nodes_pass_with_any_mix_of_old_and_new(
-    old, roles, checks
-):
-    pythons = {"old": build_release(old) if old in RELEASED else old, "new": sys.executable}
-    baseline = None
-    for builds in itertools.product(
-        pythons, repeat=len(roles)
-    ):  # the first combination, all old, is the baseline
-        errors = exchange(*(pythons[build] for build in builds))
-        baseline = baseline or errors
-        failed = {name: error for name, error in errors.items() if error}
-        title = ", ".join(map(" ".join, zip(builds, roles, strict=True)))
-        checks.check(
-            f"{title}: {len(errors) - len(failed)} of {len(errors)} pass", len(failed) < len(errors)
-        )
-        for name, error in failed.items():
-            is_excused = baseline[name] is not None
-            checks.check(f"{title}: {name}: {error}", met=is_excused)
+def test_the_old_processes_import_the_release(start):
+    assert Path(start("old", "library")).is_relative_to(RELEASE)
+    assert not Path(start("new", "library")).is_relative_to(RELEASE)
+
+
+@mixes(2)
+def test_a_client_and_a_server_call_each_other_and_drain(start, builds):
+    client, server = builds
+    assert not failures(start(client, "client", start(server, "server"), "client", "server"))
+
+
+@pytest.mark.parametrize("builds", [("old", "new", "old"), ("new", "old", "new")], ids="-".join)
+def test_a_client_calls_a_server_through_a_gateway(start, builds):
+    client, gateway, server = builds
+    address = start(gateway, "gateway", start(server, "server"))
+    assert not failures(start(client, "client", address, "client"))
+
+
+@mixes(3)
+def test_a_subscriber_gets_what_is_published_through_a_gateway(start, builds):
+    client, gateway, broker = builds
+    address = start(gateway, "gateway", start(broker, "broker"))
+    assert json.loads(start(client, "subscriber", address)) == list(range(500))
 
 
 class MixedCluster:
     """Members named ``old-…`` and ``new-…``, which run in one process for each build."""
 
-    def __init__(self, pythons, processes):
+    def __init__(self, processes):
         self._processes = {
-            build: processes.enter_context(subprocess.Popen([python, MEMBERS], **PIPES))
-            for build, python in pythons.items()
+            build: processes.enter_context(launch(build, "members.py")) for build in ("old", "new")
         }
 
     def tell(self, command, name, *arguments):
@@ -114,38 +117,38 @@ class MixedCluster:
         return False
 
 
-@pytest.mark.part("rotation")
-def test_a_cluster_of_old_and_new_members_rotates_its_key(old, checks, tmp_path):
-    pythons = {"old": build_release(old) if old in RELEASED else old, "new": sys.executable}
+def test_a_cluster_of_old_and_new_members_rotates_its_key(tmp_path):
     # The longest names and properties make the largest descriptions.
-    names = [f"{build}-{number}".ljust(255, "x") for number in range(3) for build in pythons]
+    pairs = itertools.product(range(3), ("old", "new"))
+    names = [f"{build}-{number}".ljust(255, "x") for number, build in pairs]
     *right, mistyped = names
     with ExitStack() as processes:
-        cluster, seeds = MixedCluster(pythons, processes), []
+        cluster = MixedCluster(processes)
+        seeds = []
         for name in names:
             seeds = [cluster.tell("join", name, seeds)[name]["address"]]
-        checks.check("six members know each other", cluster.reaches(names, members=6))
+        assert cluster.reaches(names, members=6)
 
         for name in names:
             cluster.tell("rotate", name, 9 if name == mistyped else 1)
-        named = cluster.reaches(right[1::2], laggards=[mistyped])
-        checks.check("new members name the one with a wrong key", named)
+        assert cluster.reaches(right, laggards=[mistyped])
         time.sleep(2)  # longer than a whole rotation
-        checks.check("all keep the old key", cluster.reaches(names, is_running=True, members=6))
+        assert cluster.reaches(names, is_running=True, members=6)
         cluster.tell("rotate", mistyped, 1)
-        finished = cluster.reaches(names, epoch=1, is_running=False, members=6)
-        checks.check("the rotation finishes once that key is corrected", finished)
+        assert cluster.reaches(names, epoch=1, is_running=False, members=6)
 
         (tmp_path / "key").write_bytes(bytes([1]) * 32)
         command = [sys.executable, "-m", "ztransport", "members", *seeds, "--cluster=mixed"]
         command += [f"--key-file={tmp_path}/key", "--key-epoch=1"]
-        observer = processes.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
-        processes.callback(observer.kill)
-        checks.check("an observer joins", cluster.reaches(names, observers=1))
+        observers = []
+        for variables in (os.environ, {**os.environ, "PYTHONPATH": str(RELEASE / "lib")}):
+            observer = subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL)
+            observers.append(processes.enter_context(observer))
+            processes.callback(observer.kill)
+        assert cluster.reaches(names, observers=2)
         for name in [*names, mistyped]:
             cluster.tell("rotate", name, 2)
-        finished = cluster.reaches(names, epoch=2, is_running=False, members=6)
-        checks.check("a rotation with a retry and an observer finishes", finished)
-        checks.exactly("the observer's exit status", observer.wait(WAIT_SECONDS), 2)
-        for what in ("malformed", "deaths"):
-            checks.exactly(what, sum(state[what] for state in cluster.states().values()), 0)
+        assert cluster.reaches(names, epoch=2, is_running=False, members=6)
+        assert [observer.wait(WAIT_SECONDS) for observer in observers] == [2, 2]
+        for state in cluster.states().values():
+            assert (state["malformed"], state["deaths"]) == (0, 0)
