@@ -5,7 +5,6 @@ with the extension covers all three.
 """
 
 import ast
-import dataclasses
 import functools
 import importlib
 import inspect
@@ -136,8 +135,6 @@ def test_every_public_field_has_a_docstring_in_the_source(name):
     in_python = [base for base in own_bases(cls) if base.__module__ != _ztransport.__name__]
     fields = [field for base in in_python for field in fields_of(base)]
     undocumented = {field for field, _ in fields} - {field for field, has_one in fields if has_one}
-    if dataclasses.is_dataclass(cls):  # Deprecated constructor arguments are not fields.
-        undocumented -= cls.__dataclass_fields__.keys() - {f.name for f in dataclasses.fields(cls)}
     assert undocumented == set()
 
 
