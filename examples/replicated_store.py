@@ -80,11 +80,7 @@ class Store:
 
     async def ask_majority(self, subject: str, payload: bytes) -> list[bytes]:
         results = await self.group.request_all(subject, payload, quorum=self.majority, timeout=2)
-        replies = [result for result in results.values() if isinstance(result, bytes)]
-        if len(replies) < self.majority:
-            errors = [str(result) for result in results.values() if isinstance(result, zt.Error)]
-            raise ConnectionError("\n".join(["no majority has replied:", *errors]))
-        return replies
+        return [result for result in results.values() if isinstance(result, bytes)]
 
 
 async def serve(node: zt.Node, address: str, addresses: list[str]) -> None:
@@ -120,5 +116,5 @@ if __name__ == "__main__":
         sys.exit(__doc__)
     try:
         asyncio.run(main(os.environ["REPLICAS"].split(","), sys.argv[1:]))
-    except (ConnectionError, zt.Error) as error:
+    except zt.Error as error:
         sys.exit(str(error))

@@ -79,9 +79,10 @@ class Broker:
         if partition_of(message.payload) not in self.led:
             raise zt.Rejected(NOT_LEADER, "not the leader: try again")
         self.orders.add(message.payload)
-        results = await self.followers.request_all("append", message.payload, quorum=1)
-        if all(isinstance(result, zt.Error) for result in results.values()):
-            raise zt.Rejected(NO_QUORUM, "no follower has the order: try again")
+        try:
+            await self.followers.request_all("append", message.payload, quorum=1)
+        except zt.QuorumMissed:
+            raise zt.Rejected(NO_QUORUM, "no follower has the order: try again") from None
         return self.name.encode()
 
     def append(self, message: zt.Message) -> None:

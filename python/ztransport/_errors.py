@@ -286,6 +286,17 @@ class Rejected(Error):
         return type(self), (self.code, self.text), self.__dict__
 
 
+class QuorumMissed(Error):
+    """Too few nodes have replied to `Group.request_all`. Some may have done the work."""
+
+    retry_default: ClassVar[RetryClass] = "unknown"
+
+    def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:
+        super().__init__(text, retry)
+        self.results: dict[str, bytes | Error] = {}
+        """Each peer's reply or `Error`, by name."""
+
+
 class ConnectionLost(Error, ConnectionError):
     """The connection closed before the reply arrived.
 

@@ -397,7 +397,7 @@ async def test_request_all_returns_each_peers_reply_or_error_under_the_peers_nam
     async with replicas(backend) as (group, a, b, c):
         b.handle("who", raising(lambda: zt.Rejected(409)))
         await c.aclose()
-        results = await group.request_all("who", b"", quorum=2)
+        results = await group.request_all("who", b"")
         assert results.pop(a.address) == b"a"
         kinds = {name: type(error) for name, error in results.items()}
         assert kinds[b.address] is zt.Rejected

@@ -83,7 +83,7 @@ async def test_a_member_and_its_group_still_follow_the_cluster(settings):
         zt.open_cluster(a, seeds=[], **settings) as first,
         zt.open_group(a, first, where=is_b) as group,
     ):
-        await until(lambda: len(group._pool._waits) == 2)  # The group's tasks have begun.
+        await until(lambda: len(group._pool._waits) == 3)  # The group's tasks have begun.
         await cancel_others()
         async with zt.open_cluster(named(b), seeds=[a.address], **settings) as second:
             assert await group.request("who", b"") == b"b"

@@ -59,7 +59,7 @@ def test_the_replicated_store_keeps_its_values_while_a_majority_runs(replicas):
     replicas.start(0)
     replicas.kill(1)
     replicas.kill(2)
-    assert "no majority" in replicas.run("get", "colour")
+    assert "of the 2 nodes of the quorum" in replicas.run("get", "colour")
     replicas.start(1)
     assert replicas.run("get", "colour") == "green\n"
 

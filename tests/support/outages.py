@@ -318,6 +318,7 @@ def edge(pool):
 def _pool(loop, servers, patch):
     for module in ("pool", "health", "hedging"):
         patch.setattr(f"ztransport._group.{module}.Notifier", Notifier)
+    patch.setattr("ztransport._group.group.Tallies", id)
     patch.setattr("ztransport._group.balancer._RANDOM", random.Random(0))
     patch.setattr("ztransport._group.calls.random", random.Random(0))
     patch.setattr("ztransport._group.group.before_failing", loop.raise_if_cancelled)

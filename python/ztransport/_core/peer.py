@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, ClassVar, Self, TypeAlias
 
 from ztransport import security
 from ztransport._backends import base as _loop
@@ -18,6 +18,11 @@ from ztransport._errors import Error
 from ztransport._types import Metadata, Payload
 from ztransport._ztransport import PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
+
+InSpan: TypeAlias = Callable[..., Any]
+"""Makes a blocking call in a span. It takes the peer or group, the name of the public method, the
+function to call, the subject, the metadata, and the arguments between those two.
+"""
 
 
 class Peer(PeerHandle):
@@ -30,7 +35,7 @@ class Peer(PeerHandle):
     and `TypeError` for an argument of the wrong type, such as a `str` payload.
     """
 
-    __slots__ = ("_begin", "_dialler", "_lanes", "_node_token", "_open_lanes", "_users")
+    __slots__ = ("_begin", "_dialler", "_lanes", "_node_token", "_open_lanes")
 
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a background task. It is set only if the peer is a gRPC server, to retry streams that
@@ -49,10 +54,8 @@ class Peer(PeerHandle):
     _node_token: bytes
     """The token of the node that has dialled this peer. It is not set on an inbound peer."""
 
-    _users: int
-    """The number of `Node.connect` calls that wait for this peer or have returned it, less the
-    ``async with`` blocks on it that have exited.
-    """
+    _in_span: ClassVar[InSpan | None] = None
+    """Tracing sets this, so that the span of a blocking call begins and ends in its thread."""
 
     async def __aenter__(self) -> Self:
         """Return the peer, which is already connected."""
@@ -65,8 +68,7 @@ class Peer(PeerHandle):
         traceback: TracebackType | None,
     ) -> None:
         """Close the connection gracefully, unless the pooled peer has other users."""
-        self._users = getattr(self, "_users", 1) - 1
-        if self._users <= 0:
+        if self._count_users(-1) <= 0:
             # If the ``async with`` body raised, a cancellation during the close must not replace
             # that exception.
             with nullcontext() if error is None else _loop.running().deferring_cancellation():
@@ -222,12 +224,6 @@ class Peer(PeerHandle):
         if not self._send(subject, payload, metadata):
             attempt = partial(self._send, subject, payload, metadata)
             await wait_in_queue(self._ticket(subject), attempt, timeout)
-
-    def _send_in_span(
-        self, send: Callable[..., None], subject: str, payload: Payload, metadata: Metadata | None
-    ) -> None:
-        """Call ``send``, from any thread. Tracing replaces this with a version that has a span."""
-        send(subject, payload, metadata)
 
     async def send_many(
         self,

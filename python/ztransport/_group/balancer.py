@@ -11,13 +11,14 @@ from __future__ import annotations
 import hashlib
 import math
 import random
-from collections import deque
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from zlib import crc32
 
+from ztransport._ztransport import CallCounts, key_owner, next_endpoint, rotate
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
 FAILURES_MAX: Final = 5
 """How many failures in a row are no coincidence. For example, they eject an endpoint."""
@@ -40,7 +41,7 @@ _RANDOM: Final = random.SystemRandom()
 """Independent of `random.seed`, which would make all copies of a program start at the same peer."""
 
 
-class Endpoint:
+class Endpoint(CallCounts):
     """The balancer's state for one peer: its load, failures and ejection."""
 
     # Every call uses these, and a replica has more attributes than CPython stores inline.
@@ -50,15 +51,13 @@ class Endpoint:
         "failing_callers",
         "failures",
         "is_ejected",
+        "multiplier",
         "name",
-        "running",
         "suspicion",
     )
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.running = 0
-        """Calls in flight, counted by the caller."""
         self.failures = 0
         """Failures since the last success. It is not 0 while the endpoint is ejected."""
         self.suspicion: dict[str, float] = {}
@@ -95,8 +94,9 @@ class Balancer(Generic[Item]):
 
     def __init__(self, on_restored: Callable[[Item], object] = id) -> None:
         self._on_restored = on_restored
-        self.healthy: deque[Item] = deque()
-        self._ejected: list[Item] = []
+        # The extension's `Router` holds these two lists, so they are only changed in place.
+        self.healthy: list[Item] = []
+        self.ejected: list[Item] = []
         self._turns: dict[str, str] = {}
 
     def connected(self, endpoint: Item) -> None:
@@ -109,26 +109,26 @@ class Balancer(Generic[Item]):
         endpoint.is_connected = endpoint.is_responsive = True
         endpoint.trial_at = -math.inf
         endpoint.clear_suspicion()  # A restarted peer must catch up on streams, which rarely end.
-        endpoints = self._ejected if endpoint.is_ejected else self.healthy
+        endpoints = self.ejected if endpoint.is_ejected else self.healthy
         endpoints.insert(_RANDOM.randint(0, len(endpoints)), endpoint)
 
     @property
     def is_empty(self) -> bool:
         """Whether no peer is connected."""
-        return not self.healthy and not self._ejected
+        return not self.healthy and not self.ejected
 
     def disconnected(self, endpoint: Item) -> None:
         """Stop choosing a peer whose connection has ended."""
         if endpoint.is_connected:
             endpoint.is_connected = False
-            (self._ejected if endpoint.is_ejected else self.healthy).remove(endpoint)
+            (self.ejected if endpoint.is_ejected else self.healthy).remove(endpoint)
 
     def clear(self) -> None:
         """Stop choosing any peer."""
-        for endpoint in (*self.healthy, *self._ejected):
+        for endpoint in (*self.healthy, *self.ejected):
             endpoint.is_connected = False
         self.healthy.clear()
-        self._ejected.clear()
+        self.ejected.clear()
         self._on_restored = id  # It may refer to the owner, which a cycle would keep alive.
 
     def pick(
@@ -136,19 +136,16 @@ class Balancer(Generic[Item]):
     ) -> Item | None:
         """Choose the least busy peer, or the one that ``key`` hashes to. Ties go round robin."""
         healthy = self.healthy
-        if tried or self._ejected or not healthy:
+        if tried or self.ejected or not healthy:
             if not (found := self._candidates(now, key, tried)):
                 return None
-            best = _chosen(min(found, key=_LOAD) if key is None else _owner(found, key), now)
+            best = _chosen(
+                min(found, key=_LOAD) if key is None else key_owner(found, key_hash(key)), now
+            )
             return best if tried or key is not None else self.unless_failing(best, subject)
         if key is not None:
-            return _owner(healthy, key)
-        healthy.rotate()
-        best = healthy[0]
-        if best.running:
-            for endpoint in healthy:  # For a few endpoints, this is twice as fast as `min`.
-                if endpoint.running < best.running:
-                    best = endpoint
+            return key_owner(healthy, key_hash(key))
+        best = next_endpoint(healthy)
         if best.suspicion or best.failing_callers:
             return self.unless_failing(best, subject)
         return best
@@ -177,8 +174,8 @@ class Balancer(Generic[Item]):
 
     def owner(self, now: float, key: bytes) -> Item | None:
         """Return the peer that `pick` would choose for ``key``, without starting a trial."""
-        candidates = self._candidates(now, key, ()) if self._ejected else self.healthy
-        return _owner(candidates, key) if candidates else None
+        candidates = self._candidates(now, key, ()) if self.ejected else self.healthy
+        return key_owner(candidates, key_hash(key)) if candidates else None
 
     def fallbacks(
         self, now: Callable[[], float], key: bytes | None, tried: Collection[Item]
@@ -196,9 +193,10 @@ class Balancer(Generic[Item]):
 
     def _candidates(self, now: float, key: bytes | None, tried: Collection[Item]) -> list[Item]:
         """Return the peers that are equally eligible for a call, in round-robin order."""
-        self.healthy.rotate(key is None)
+        if key is None:
+            rotate(self.healthy)
         healthy = [each for each in self.healthy if each not in tried]
-        ejected = [each for each in self._ejected if each not in tried]
+        ejected = [each for each in self.ejected if each not in tried]
         responsive = [each for each in ejected if each.is_responsive]
         due = [each for each in responsive if each.trial_at <= now and not each.is_unhealthy]
         preferred = (due or healthy) if key is None else due + healthy
@@ -238,18 +236,18 @@ class Balancer(Generic[Item]):
             endpoint.is_ejected = True
             if endpoint.is_connected:
                 self.healthy.remove(endpoint)
-                self._ejected.append(endpoint)
+                self.ejected.append(endpoint)
 
     def _eject(self, endpoint: Item, now: float) -> bool:
-        connected = len(self.healthy) + len(self._ejected)
+        connected = len(self.healthy) + len(self.ejected)
         if len(self.healthy) - 1 < connected * HEALTHY_SHARE_MIN:
             # Ejecting this peer would leave too few in service. With so many failing, those already
             # ejected are no outliers, so put the responsive ones back.
-            for other in [each for each in self._ejected if each.is_responsive]:
+            for other in [each for each in self.ejected if each.is_responsive]:
                 self._restore(other)
             return False
         self.healthy.remove(endpoint)
-        self._ejected.append(endpoint)
+        self.ejected.append(endpoint)
         _begin_ejection(endpoint, now, EJECTION_SECONDS_MIN)
         return True
 
@@ -259,7 +257,7 @@ class Balancer(Generic[Item]):
         endpoint.is_ejected = endpoint.is_on_trial = False
         endpoint.failures = 0
         if endpoint.is_connected:
-            self._ejected.remove(endpoint)
+            self.ejected.remove(endpoint)
             self.healthy.append(endpoint)
         self._on_restored(endpoint)
 
@@ -284,20 +282,12 @@ def _begin_ejection(endpoint: Endpoint, now: float, seconds: float) -> None:
     endpoint.trial_at = now + endpoint.ejection_seconds
 
 
-def _owner(endpoints: Iterable[Item], key: bytes) -> Item:
-    """Return the peer that ``key`` belongs to, by rendezvous hashing with a multiply-shift hash.
-
-    Clients of all versions must agree on that peer, so the scores must never change.
-    """
-    hashed, highest = crc32(key, 1), -1
-    for endpoint in endpoints:
-        score = hashed * endpoint.multiplier & 0xFFFF_FFFF_FFFF_FFFF
-        if score > highest:
-            best, highest = endpoint, score
-    return best
+def key_hash(key: bytes) -> int:
+    """Hash a routing key. Clients of all versions must agree on the result."""
+    return crc32(key, 1)
 
 
 def _descending_score(key: bytes) -> Callable[[Endpoint], int]:
-    """Return a sort key that puts the `_owner` of ``key`` first, and its successors after it."""
-    hashed = crc32(key, 1)
+    """Return a sort key that puts the owner of ``key`` first, and its successors after it."""
+    hashed = key_hash(key)
     return lambda endpoint: -(hashed * endpoint.multiplier & 0xFFFF_FFFF_FFFF_FFFF)

@@ -2,85 +2,170 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
-from ztransport._errors import ConfigurationError, Error
-from ztransport._group.calls import ask
-from ztransport._ztransport import Notifier
+from ztransport._errors import Closed, ConfigurationError, Error, QuorumMissed
+from ztransport._group.calls import Call, ask, frozen
+from ztransport._group.pool import outlast
+from ztransport._group.replica import described
+from ztransport._ztransport import Router, Tally
+from ztransport.config import COUNT_MAX, REQUEST_TIMEOUT_SECONDS, check_range, check_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from ztransport._group.calls import Call
-    from ztransport._group.pool import Tasks
+    from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
     from ztransport._types import Metadata, Payload
 
-Result = TypeVar("Result")
+REASONS_MAX: Final = 5
+"""The most errors of peers that the text of a missed quorum quotes."""
 
 
 async def at_replica(
-    call: Call, replica: Replica, attempt: Callable[[], Awaitable[Result]]
-) -> Result | Error:
-    """Make a call at one replica, and return its result or its error.
+    call: Call, tally: Tally, position: int, attempt: Callable[[Replica], Awaitable[bytes | None]]
+) -> None:
+    """Make a broadcast's call at one replica, and put its result or its error into the tally.
 
     If the replica's connection is being replaced, it waits for the new one, so that a running
     replica misses no broadcast.
     """
-    pool = call.pool
+    pool, (replica, _) = call.pool, tally.slot(position)
     while True:
         while replica.is_pending and await pool.wait(replica.dialled, call.left()):
             pass
-        if not replica.is_connected:
-            return call.final(pool.unreachable(replica))
+        if not replica.is_connected or replica.peer is None:
+            return tally.put(position, call.final(pool.unreachable(replica)))
+        if not tally.claim(position, replica.peer):
+            return None
         try:
-            return await attempt()
+            return tally.put(position, await attempt(replica))
         except ConfigurationError:
             raise
         except Error as error:
             if not error.retry_safe or not replica.is_pending:
-                return error.with_traceback(None)
+                return tally.put(position, error.with_traceback(None))
 
 
-class Broadcast:
-    """Sends a request to every replica, in tasks that continue if the caller stops waiting."""
+class Tallies:
+    """Sees to the requests of a group's tallies that the extension leaves to Python.
 
-    def __init__(self, call: Call, payload: Payload, metadata: Metadata | None) -> None:
-        self._call = call
-        self._payload = payload
-        self._metadata = metadata
-        self._results: dict[str, bytes | Error] = {}
-        self._replies = 0
-        self._caller_error: Exception | None = None
-        self._progress = Notifier(call.pool.node.engine)
+    One task serves them all, because a request may fail after its caller has left.
+    """
 
-    async def run(self, tasks: Tasks, quorum: int | None) -> dict[str, bytes | Error]:
-        """Return the results once ``quorum`` replicas have replied, or all requests have ended."""
-        pool = self._call.pool
-        replicas = list(pool.replicas.values())
-        for replica in replicas:
-            tasks.start(self._request, replica)
-        needed = quorum or len(replicas)
-        while self._caller_error is None:
-            if self._replies >= needed or len(self._results) == len(replicas):
-                return dict(self._results)
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self.router = Router(pool.node.engine, pool)
+        pool.keep_running(self._run)
+
+    def broadcast(
+        self,
+        subject: str,
+        payload: Payload,
+        quorum: int | None,
+        timeout: float | None,
+        metadata: Metadata | None,
+    ) -> Tally:
+        """Check the arguments of ``request_all``, and return its tally, in any thread."""
+        if quorum is not None and not (type(quorum) is int and 1 <= quorum <= COUNT_MAX):
+            check_range("quorum", quorum, 1, COUNT_MAX)
+        if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
+            check_seconds("timeout", timeout)
+        if type(payload) is not bytes:
+            payload = frozen(self._pool, payload)
+        if metadata:
+            metadata = list(metadata) if isinstance(metadata, Sequence) else {**metadata}
+        return Tally(self.router, subject, payload, metadata, self._pool.now(), timeout, quorum)
+
+    def message(
+        self, subject: str, payload: Payload, timeout: float | None, metadata: Metadata | None
+    ) -> Tally:
+        """Like `broadcast`, for ``send_all``. It copies nothing, since no send outlasts that."""
+        if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
+            check_seconds("timeout", timeout)
+        return Tally(self.router, subject, payload, metadata, self._pool.now(), timeout)
+
+    async def finish(self, tally: Tally) -> dict[str, bytes | Error]:
+        """Return the results of a broadcast that has not begun, or has not succeeded at once."""
+        pool, call = self._pool, self.call_of(tally)
+        if not tally.size:
+            with call:
+                await call.wait_for_connection()
+            if (waiter := tally.request_all(call.left())) is not None:
+                await waiter
+            if not tally.size:
+                raise call.final(pool.closed_error())
+        pool.resume()
+        self._settle()
+        while not tally.is_decided:
             if pool.is_closed:
-                # The tasks may never report: they are cancelled when the loop's last node closes.
-                self._call.has_run = True
-                closed = {each.name: self._call.final(pool.closed_error()) for each in replicas}
-                return {**closed, **self._results}
-            await pool.wait(self._progress)
-        raise self._caller_error
+                # The requests may never report: their engine stops with the loop's last node.
+                call.has_run = True
+                for position in range(tally.size):
+                    tally.put(position, call.final(pool.closed_error()))
+            else:
+                await pool.wait(tally)
+                self._settle()
+        if (results := tally.success()) is None:
+            raise call.final(_missed(tally))
+        return results
 
-    async def _request(self, replica: Replica) -> None:
-        call = self._call
+    async def join(self, seconds: float) -> None:
+        """Wait up to ``seconds`` for the broadcasts' requests, even if this task is cancelled."""
+        if self.router.broadcasts:
+            self._pool.resume()
+            await outlast(self._pool.node, self.router.idle, seconds)
 
-        def attempt() -> Awaitable[bytes]:
-            return ask(call, replica, self._payload, self._metadata)
+    def call_of(self, tally: Tally, key: bytes | None = None, *, idempotent: bool = False) -> Call:
+        """Return the state with which Python continues a tally's call."""
+        return Call(self._pool, tally.subject, key, tally.began, tally.timeout, idempotent)
+
+    async def _run(self) -> None:
+        while True:
+            self._settle()
+            if self._pool.is_closed:
+                return
+            await self._pool.wait(self.router.changed)
+
+    def _settle(self) -> None:
+        for tally, position, outcome in self.router.take_unsettled():
+            call, (replica, peer) = self.call_of(tally), tally.slot(position)
+            if isinstance(outcome, bytes):
+                call.ended(replica, None)
+                continue
+            if outcome is not None:
+                call.report(replica, peer, outcome)
+                if not outcome.retry_safe or not replica.is_pending:
+                    tally.put(position, outcome)
+                    continue
+            if replica.is_connected or replica.is_pending:
+                self._pool.tasks.start(self._request, call, tally, position)
+            else:
+                tally.put(position, call.final(self._pool.unreachable(replica)))
+
+    async def _request(self, call: Call, tally: Tally, position: int) -> None:
+        """Send one request of a broadcast, after its replica has connected."""
+
+        def attempt(replica: Replica) -> Awaitable[bytes]:
+            return ask(call, replica, tally.payload, tally.metadata)
 
         try:
-            result = self._results[replica.name] = await at_replica(call, replica, attempt)
-            self._replies += isinstance(result, bytes)
-        except Exception as error:  # The caller passed an invalid subject or metadata.
-            self._caller_error = error
-        self._progress.notify()
+            await at_replica(call, tally, position, attempt)
+        except (ConfigurationError, TypeError, ValueError) as error:
+            tally.put(position, ConfigurationError(f"the metadata has become invalid: {error}"))
+        except BaseException:
+            tally.put(position, call.final(Closed("the request was cancelled", "unknown")))
+            raise
+
+
+def _missed(tally: Tally) -> QuorumMissed:
+    results = tally.results()
+    errors = [(name, each) for name, each in results.items() if isinstance(each, Error)]
+    reasons = [f"{name}: {described(error)}" for name, error in errors[:REASONS_MAX]]
+    if tally.quorum is not None and len(results) < tally.quorum:
+        reasons.append(f"the group has too few different nodes: {len(results)}")
+    text = f"{tally.replies} of the {tally.quorum} nodes of the quorum have replied"
+    missed = QuorumMissed(f"{text}: {'; '.join(reasons)}")
+    missed.results = results
+    return missed

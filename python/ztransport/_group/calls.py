@@ -257,10 +257,11 @@ def frozen(pool: Pool, payload: Payload) -> Payload:
     """Copy a mutable payload, so that every attempt sends the same bytes.
 
     One that is too large for this node and for every peer is not copied, but refused when sent.
+    Any thread may call this.
     """
     size = checked_view(payload).nbytes
     may_fit = size <= pool.node._limits.message_bytes_max or any(
-        size <= _advertised("message_bytes_max", each) for each in pool.replicas.values()
+        size <= _advertised("message_bytes_max", each) for each in (*pool.replicas.values(),)
     )
     return snapshot(payload) if may_fit else payload
 
@@ -273,12 +274,14 @@ def begin(
     timeout: float | None,
     metadata: Metadata | None,
 ) -> Waiter:
-    """Start one attempt at a request. The caller must decrement ``replica.running`` afterwards."""
-    replica.running += 1
+    """Start one attempt at a request. The caller must call ``replica.end`` afterwards."""
     peer = replica.peer
     if peer is None or not peer._takes_calls or replica.spares:
+        replica.running += 1
         peer = pool.usable(replica)
-    replica.calls += 1
+        replica.calls += 1
+    else:
+        replica.begin()
     if pool.is_real_time or timeout is None:
         return peer._request(subject, payload, timeout, metadata)
     waiter = peer._request(subject, payload, None, metadata)
@@ -368,14 +371,17 @@ async def ask(
     payload: Payload,
     metadata: Metadata | None,
     began: Callable[[Waiter], object] = id,
+    sent: tuple[Peer | None, Waiter] | None = None,
 ) -> bytes:
     """Send a request to one replica, and return the reply.
 
     ``began`` is called with the request's waiter, through which the caller can interrupt it.
+    ``sent`` is the peer and the waiter of a request that is on its way already.
     """
-    pool, peer, waiter = call.pool, replica.connection(), None
+    pool, (peer, waiter) = call.pool, sent or (replica.connection(), None)
     try:
-        began(waiter := begin(pool, replica, call.subject, payload, call.left(), metadata))
+        waiter = waiter or begin(pool, replica, call.subject, payload, call.left(), metadata)
+        began(waiter)
         await waiter
         reply: bytes = waiter.unwrap()
     except Error as error:
@@ -385,6 +391,6 @@ async def ask(
         abandon(pool, replica, waiter, cause)
         raise
     finally:
-        replica.running -= 1
+        replica.end()
     call.ended(replica, None)
     return reply

@@ -2,37 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Final, Self, get_args
+from typing import ClassVar, Final, Self, get_args
 
 from ztransport._backends import base as _loop
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
-from ztransport._core.peer import Peer
+from ztransport._core.peer import InSpan, Peer
 from ztransport._core.sending import before_failing, pause_if_due
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import ConfigurationError, Error
 from ztransport._group import verdicts
-from ztransport._group.broadcast import Broadcast
+from ztransport._group.broadcast import Tallies
 from ztransport._group.calls import Call, StreamCall, abandon, begin, frozen, open_stream
 from ztransport._group.hedging import Hedger, Superseded
-from ztransport._group.pool import STOP_SECONDS, Pool, Tasks
-from ztransport._group.sending import send_to_all, send_to_one
+from ztransport._group.pool import STOP_SECONDS, Pool
+from ztransport._group.sending import send_to_one, send_to_rest
 from ztransport._group.sources import first_dials, source_of
 from ztransport._group.statistics import GroupPeerStatistics
 from ztransport._types import Metadata, Payload
+from ztransport._ztransport import Tally, Waiter
 from ztransport.cluster._base import Cluster
 from ztransport.cluster._views import Member
 from ztransport.config import (
-    COUNT_MAX,
     DRAIN_TIMEOUT_SECONDS,
     REQUEST_TIMEOUT_SECONDS,
     GroupProtocol,
     check_choice,
-    check_range,
     check_seconds,
     check_type,
 )
@@ -58,12 +58,15 @@ class Group:
     with the last error of each peer.
     """
 
+    _in_span: ClassVar[InSpan | None] = None
+    """As for `Peer`."""
+
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._engine = pool.node.engine
         self._node_token = pool.node._node_token
         self._hedger = Hedger(pool)
-        self._broadcasts = Tasks(pool.node)
+        self._tallies = Tallies(pool)
 
     def __repr__(self) -> str:
         return f"<Group {self._pool.name}>"
@@ -111,7 +114,7 @@ class Group:
             ConnectFailed: No peer is connected.
             Closed: The group is closed.
         """
-        pool, hashed = self._pool, _key_bytes(key)
+        pool, hashed = self._pool, key_bytes(key)
         if pool.cancelled:
             pool.resume()
         while not pool.is_closing and (replica := pool.balancer.owner(pool.now(), hashed)):
@@ -172,7 +175,7 @@ class Group:
         """
         pool, hedger, call = self._pool, self._hedger, None
         payload = payload if type(payload) is bytes else frozen(pool, payload)
-        key = key if key is None or type(key) is bytes else _key_bytes(key)
+        key = key if key is None or type(key) is bytes else key_bytes(key)
         if pool.is_closing:
             await before_failing(pool.node.engine)
             raise self._call(subject, key, None).final(pool.closed_error())
@@ -220,7 +223,7 @@ class Group:
                         verdicts.report(pool, replica, None, subject)
                     return reply
                 finally:
-                    replica.running -= 1
+                    replica.end()
                     if idempotent:
                         hedger.forget(waiter)
                 replica = None
@@ -231,6 +234,30 @@ class Group:
             pool.running -= 1
             if self._pool.is_closing:
                 pool.changed.notify()
+
+    async def _finish_request(self, tally: Tally, key: bytes | None, *, idempotent: bool) -> bytes:
+        """Continue a thread's request whose first attempt has failed, or is due for a duplicate."""
+        call, (replica, peer) = (
+            self._tallies.call_of(tally, key, idempotent=idempotent),
+            tally.slot(0),
+        )
+        waiter = tally.take_over()
+        assert waiter is not None
+        sent: tuple[Peer | None, Waiter] | None = peer, waiter
+        while True:
+            try:
+                return await self._hedger.ask(call, replica, tally.payload, tally.metadata, sent)
+            except Error as error:
+                if not call.retries(replica, error):
+                    raise
+            replica, sent = await call.next_replica(), None
+
+    def _abandon_request(self, tally: Tally) -> None:
+        """Cancel the first attempt of a thread's request, because its caller was interrupted."""
+        if not self._pool.is_closed and (waiter := tally.take_over()) is not None:
+            replica, _ = tally.slot(0)
+            replica.end()
+            abandon(self._pool, replica, waiter, asyncio.CancelledError())
 
     async def request_all(
         self,
@@ -243,40 +270,39 @@ class Group:
     ) -> dict[str, bytes | Error]:
         """Send a request to every peer, and return each one's reply or `Error` by name.
 
-        Ejected peers get the request too. An unreachable one has its last error in the result.
+        Ejected peers get the request too. An unreachable one has its last error in the result. A
+        node that is connected under several addresses is called once, and has one result.
 
         Args:
             subject: The name that selects the peer's handler: 1 to 255 bytes.
             payload: The message, as `bytes` or another buffer.
-            quorum: Return as soon as this many have replied. The other requests are missing from
-                the result and continue until ``timeout``, as they do if this call is cancelled. If
-                the quorum is not reached, all results are returned and nothing is raised: count the
-                replies. Default: wait for all.
+            quorum: Return as soon as this many nodes have replied. The other requests are missing
+                from the result and continue until ``timeout``, as they do if this call is
+                cancelled. Default: wait for all.
             timeout: Seconds to wait for the replies. Default: 5. `None` waits forever.
             metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
                 Default: none.
 
         Raises:
+            QuorumMissed: All requests have ended, and fewer than ``quorum`` nodes have replied.
             DeadlineExceeded: No peer was connected within ``timeout``.
             Closed: The group is closed.
             ShuttingDown: This node has drained, and no peer is connected.
 
         Example::
 
-            results = await group.request_all("orders.put", b"tea", quorum=2)
-            is_stored = sum(isinstance(result, bytes) for result in results.values()) >= 2
+            await group.request_all("orders.put", b"tea", quorum=2)
         """
-        if quorum is not None:
-            check_range("quorum", quorum, 1, COUNT_MAX)
-        kept = list(metadata) if isinstance(metadata, Sequence) else metadata and {**metadata}
+        tally = self._tallies.broadcast(subject, payload, quorum, timeout, metadata)
         try:
-            with self._call(subject, None, timeout) as call:
-                broadcast = Broadcast(call, frozen(self._pool, payload), kept)
-                await call.wait_for_connection()
-                return await broadcast.run(self._broadcasts, quorum)
+            if (waiter := tally.request_all(timeout)) is not None:
+                await waiter
+            return tally.success() or await self._tallies.finish(tally)
         except Error:
-            await before_failing(self._pool.node.engine)
+            await before_failing(self._engine)
             raise
+        finally:
+            self._leave(tally)
 
     async def send(
         self,
@@ -311,7 +337,7 @@ class Group:
             await group.send("temperature", b"21", key="kitchen")
         """
         pool = self._pool
-        key = key if key is None or type(key) is bytes else _key_bytes(key)
+        key = key if key is None or type(key) is bytes else key_bytes(key)
         replica = None if pool.is_closing or pool.cancelled else pool.balancer.pick(pool.now(), key)
         try:
             if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
@@ -340,7 +366,8 @@ class Group:
     ) -> dict[str, Error | None]:
         """Send a one-way message to every peer, waiting for credit for up to ``timeout`` seconds.
 
-        A peer without credit does not delay the message to those that have some.
+        A peer without credit does not delay the message to those that have some. A node that is
+        connected under several addresses gets it once, and has one result.
 
         Args:
             subject: The name that selects the peers' handlers or subscriptions: 1 to 255 bytes.
@@ -362,12 +389,22 @@ class Group:
             results = await group.send_all("cache.clear", b"orders")
             missed = [name for name, error in results.items() if error is not None]
         """
+        tally = self._tallies.message(subject, payload, timeout, metadata)
         try:
-            with self._call(subject, None, timeout) as call:
-                return await send_to_all(call, payload, metadata)
+            await pause_if_due(self._engine)
+            if (unsent := tally.send_all()) != []:
+                await send_to_rest(self._tallies.call_of(tally), tally, unsent)
+            return tally.results()
         except Error:
-            await before_failing(self._pool.node.engine)
+            await before_failing(self._engine)
             raise
+        finally:
+            self._leave(tally)
+
+    def _leave(self, tally: Tally) -> None:
+        tally.leave()
+        if self._pool.is_closing:
+            self._pool.changed.notify()
 
     def open_stream(
         self,
@@ -451,17 +488,17 @@ class Group:
         if self._pool.is_closed:
             return
         try:
-            await self._broadcasts.join(stragglers_seconds)
+            await self._tallies.join(stragglers_seconds)
         finally:
             self._pool.close()
         await self._pool.tasks.join(STOP_SECONDS)
 
 
 def _hashed(key: object) -> bytes | None:
-    return None if key is None else _key_bytes(key)
+    return None if key is None else key_bytes(key)
 
 
-def _key_bytes(key: object) -> bytes:
+def key_bytes(key: object) -> bytes:
     if isinstance(key, str):
         return key.encode(errors="surrogatepass")
     if isinstance(key, bytes | bytearray | memoryview):

@@ -91,6 +91,33 @@ class Hedger:
         if self._attempts.pop(waiter, None) is None and waiter in self._races:
             self._races.pop(waiter).end()
 
+    async def ask(
+        self,
+        call: Call,
+        replica: Replica,
+        payload: Payload,
+        metadata: Metadata | None,
+        sent: tuple[Peer | None, Waiter] | None,
+    ) -> bytes:
+        """Like `calls.ask`, with duplicates if the call is idempotent."""
+        peer, watched = sent[0] if sent else replica.peer, None
+        left = call.timeout if sent and call.timeout is not None else call.left()
+        began = call.deadline - left if left < math.inf else 0.0
+
+        def watch(waiter: Waiter) -> None:
+            nonlocal watched
+            if call.idempotent:
+                attempt = began, left, replica, peer, call.subject, call.key, payload, metadata
+                self.watch(watched := waiter, attempt)
+
+        try:
+            return await ask(call, replica, payload, metadata, watch, sent)
+        except Superseded as superseded:
+            return superseded.result()
+        finally:
+            call.has_run |= self.has_backup(watched)
+            self.forget(watched)
+
     async def _run(self) -> None:
         pool = self._pool
         while not pool.is_closed:

@@ -20,7 +20,7 @@ from ztransport._errors import (
 from ztransport._group import health, verdicts
 from ztransport._group.replica import Replica, described
 from ztransport._group.retries import RetryBudget
-from ztransport._ztransport import Notifier
+from ztransport._ztransport import CallCounts, Notifier
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from ztransport._core.peer import Peer
     from ztransport._group.replica import Target
     from ztransport._types import Metadata
+    from ztransport._ztransport import Tally
     from ztransport.config import GroupProtocol
 
 LASTING_SECONDS: Final = 1.0
@@ -80,7 +81,7 @@ class Tasks:
     async def join(self, seconds: float) -> None:
         """Wait until all have ended, for at most ``seconds``, even if this task is cancelled."""
         if self._count:
-            await _outlast(self._node, self._ended, seconds)
+            await outlast(self._node, self._ended, seconds)
 
 
 class Pool(verdicts.ReplicaSet):
@@ -108,11 +109,13 @@ class Pool(verdicts.ReplicaSet):
         self.source_error = ""
         self.running = 0
         """The calls of the group that have not returned, in any attempt or between two."""
+        self.tallied = CallCounts()
+        """Counts those with a `Tally` instead, which a thread leaves without the loop's lock."""
         self.is_closing = False
         """Whether new calls are refused. Running ones continue until `is_closed`."""
         self.is_closed = False
         self._closed = Notifier(node.engine)
-        self._waits: dict[object, Notifier] = {}
+        self._waits: dict[object, Notifier | Tally] = {}
         self._peers: WeakSet[Peer] = WeakSet()
         self._checked: list[Peer] = []
         """The connection of each probe or health check that is outstanding."""
@@ -149,7 +152,7 @@ class Pool(verdicts.ReplicaSet):
             self.cancelled.pop()()
 
     def _resume_if_used(self) -> None:
-        if self.running or self.is_closing:
+        if self.running or self.tallied.running or self.is_closing:
             self.resume()
 
     def update(self, targets: Mapping[str, Target]) -> None:
@@ -192,13 +195,15 @@ class Pool(verdicts.ReplicaSet):
 
         if self._is_busy():
             self.keep_running(until_idle)
-            await _outlast(self.node, idle, self.node._drain_timeout)
+            await outlast(self.node, idle, self.node._drain_timeout)
 
     def _is_busy(self) -> bool:
         if self.is_closed:
             return False
+        if self.running > 0 or self.tallied.running > 0:
+            return True
         # Under a mock clock, polling might never see the end of a stream.
-        return self.running > 0 or (self.is_real_time and any(map(self._is_used, self._peers)))
+        return self.is_real_time and any(map(self._is_used, self._peers))
 
     def _is_used(self, peer: Peer, *, with_streams: bool = True) -> bool:
         """Whether a connection carries anything but the pool's own probe or health check."""
@@ -228,7 +233,7 @@ class Pool(verdicts.ReplicaSet):
         """Return the error of a call after `close`."""
         return Closed("this side closed the group or its node")
 
-    async def wait(self, notifier: Notifier, seconds: float = math.inf) -> bool:
+    async def wait(self, notifier: Notifier | Tally, seconds: float = math.inf) -> bool:
         """Wait until ``notifier`` is notified or the pool closes; return `False` after ``seconds``.
 
         Raises `Closed` if the pool is closed already.
@@ -495,7 +500,7 @@ class Pool(verdicts.ReplicaSet):
             await self.wait(self._closed, POLL_SECONDS)
 
 
-async def _outlast(node: Node, notifier: Notifier, seconds: float) -> None:
+async def outlast(node: Node, notifier: Notifier, seconds: float) -> None:
     """Wait for ``notifier`` for at most ``seconds``, even if this task is cancelled."""
     with suppress(Closed):
         await node._driver.wait_bounded(notifier.wait(), max(seconds, 0.0), shield=True)

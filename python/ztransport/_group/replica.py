@@ -56,7 +56,7 @@ class Replica(Endpoint):
         self.is_removed = False
         self.is_probed = False
         self.last_error: Error | None = None
-        self.calls = self.errors = self.timeouts = self.ejections = 0
+        self.errors = self.timeouts = self.ejections = 0
         self.retries = self.retries_denied = 0
         self._others_at_timeout: tuple[int, int] | None = None
         """The other replicas' replies and timeouts, as counted at this one's last timeout."""

@@ -15,6 +15,7 @@ from ztransport._errors import (
     UsedAfterFork,
     WrongThread,
 )
+from ztransport._ztransport import CallCounts
 
 RETRIES_PER_CALL: Final = 0.2
 """The fraction of one retry that each call adds to a group's retry budget."""
@@ -53,12 +54,13 @@ def retry_cost(error: Error, *, idempotent: bool, is_connected: bool, has_run: b
     return "never"
 
 
-class RetryBudget:
-    """A token bucket that keeps retries to a fraction of the calls."""
+class RetryBudget(CallCounts):
+    """A token bucket that keeps retries to a fraction of the calls.
+
+    The group counts in ``calls`` those since `withdraw` last ran.
+    """
 
     def __init__(self, now: float) -> None:
-        self.calls = 0
-        """Calls since `withdraw` last ran. The group increments this directly."""
         self._tokens = float(RETRIES_RESERVE)
         self._refilled_at = now
 

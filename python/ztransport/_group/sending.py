@@ -6,7 +6,6 @@ means that the peer has no credit, never that the task's time slice is over.
 
 from __future__ import annotations
 
-import functools
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +20,7 @@ if TYPE_CHECKING:
     from ztransport._group.calls import Call
     from ztransport._group.replica import Replica
     from ztransport._types import Metadata, Payload
+    from ztransport._ztransport import Tally
 
 CREDIT_WAIT_SECONDS: Final = 0.1
 """How long a one-way message without a routing key waits for flow-control credit at one peer before
@@ -61,51 +61,37 @@ def _tries_again(call: Call, replica: Replica, error: Error) -> bool:
     return call.retries(replica, error)
 
 
-async def send_to_all(
-    call: Call, payload: Payload, metadata: Metadata | None
-) -> dict[str, Error | None]:
-    """Send to the peers that have credit, and then wait for the others."""
-    await pause_if_due(call.pool.node.engine)
-    await call.wait_for_connection()
-    results: dict[str, Error | None] = {}
-    replicas = list(call.pool.replicas.values())
-    for replica in replicas:
-        with suppress(Error):
-            _send_nowait(call, replica, payload, metadata)
-            results[replica.name] = None
-    if len(results) < len(replicas):
-        rest = [each for each in replicas if each.name not in results]
-        results |= await _send_to_each(call, rest, payload, metadata)
-    return results
+async def send_to_rest(call: Call, tally: Tally, unsent: list[int] | None) -> None:
+    """Finish a ``send_all`` whose first pass has left these positions; `None` if it has not begun.
 
-
-async def _send_to_each(
-    call: Call, replicas: list[Replica], payload: Payload, metadata: Metadata | None
-) -> dict[str, Error | None]:
-    """Wait at all ``replicas`` concurrently, so that a stalled one holds up no other."""
-    results: dict[str, Error | None] = {}
-    unsent = iter(replicas)
+    It waits at all of them concurrently, so that a stalled replica holds up no other.
+    """
+    if unsent is None:
+        with call:
+            await call.wait_for_connection()
+        if (unsent := tally.send_all()) is None:
+            raise call.final(call.pool.closed_error())
+    positions = iter(unsent)
     caller_errors: list[Exception] = []
 
     async def send(replica: Replica) -> None:
-        await _send(call, replica, payload, metadata, call.left())
+        await _send(call, replica, tally.payload, tally.metadata, call.left())
 
     async def send_unsent() -> None:
         try:
-            for replica in unsent:
-                attempt = functools.partial(send, replica)
-                results[replica.name] = await at_replica(call, replica, attempt)
+            for position in positions:
+                await at_replica(call, tally, position, send)
         except Exception as error:  # An invalid argument, which must not become an exception group.
             caller_errors.append(error)
 
     # A replica that is down fails without waiting, and so needs no task.
+    replicas = [tally.slot(position)[0] for position in unsent]
     if (waits := sum(each.is_connected or each.is_pending for each in replicas)) > 1:
         await call.pool.node._driver.run_copies(send_unsent, waits)
     else:
         await send_unsent()
     if caller_errors:
         raise caller_errors.pop()
-    return results
 
 
 def _send_to_any(call: Call, first: Replica, payload: Payload, metadata: Metadata | None) -> bool:

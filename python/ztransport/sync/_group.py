@@ -8,16 +8,20 @@ from typing import Any
 import ztransport as awaited
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
-from ztransport._group.group import FOR_OPENING, check_node
+from ztransport._group.balancer import key_hash
+from ztransport._group.calls import frozen
+from ztransport._group.group import FOR_OPENING, check_node, key_bytes
+from ztransport._group.sending import send_to_rest
 from ztransport._group.statistics import GroupPeerStatistics
 from ztransport._types import Metadata, Payload
+from ztransport._ztransport import Tally
 from ztransport.cluster._views import Member
-from ztransport.config import REQUEST_TIMEOUT_SECONDS, GroupProtocol
+from ztransport.config import REQUEST_TIMEOUT_SECONDS, GroupProtocol, check_seconds
 from ztransport.sync._cluster import Cluster
-from ztransport.sync._loop import OwnTimeout
+from ztransport.sync._loop import BackgroundLoop, OwnTimeout, time_left
 from ztransport.sync._node import Node
 from ztransport.sync._peer import Peer, Stream
-from ztransport.sync._proxy import Block
+from ztransport.sync._proxy import Block, untraced
 
 
 class Group(Block[awaited.Group]):
@@ -27,7 +31,11 @@ class Group(Block[awaited.Group]):
     methods are those of `ztransport.Group`.
     """
 
-    __slots__ = ()
+    __slots__ = ("_router",)
+
+    def __init__(self, inner: awaited.Group, loop: BackgroundLoop) -> None:
+        super().__init__(inner, loop)
+        self._router = inner._tallies.router
 
     def _leave(self, _error: BaseException | None, /) -> None:
         self._loop.do_close(self._inner.__aexit__, None, None, None)
@@ -64,7 +72,10 @@ class Group(Block[awaited.Group]):
             ConnectFailed: No peer is connected.
             Closed: The group is closed.
         """
-        return Peer(self._loop.call(self._inner.peer_for, key), self._loop)
+        peer = self._inner._engine.call(self._router.peer_for, key_hash(key_bytes(key)))
+        if peer is None or peer is NotImplemented:
+            peer = self._loop.call(self._inner.peer_for, key)
+        return Peer(peer, self._loop)
 
     def statistics(self) -> dict[str, GroupPeerStatistics]:
         """Return the state and the counters of each peer, connected or not, by name."""
@@ -107,16 +118,52 @@ class Group(Block[awaited.Group]):
 
             order = group.request("orders.get", b"7", key="customer-12", idempotent=True)
         """
-        with OwnTimeout(timeout) as left:
-            return self._loop.run(
-                self._inner.request,
-                subject,
-                payload,
-                key=key,
-                idempotent=idempotent,
-                timeout=left,
-                metadata=metadata,
+        inner = self._inner
+        payload = payload if type(payload) is bytes else frozen(inner._pool, payload)
+        key = key if key is None or type(key) is bytes else key_bytes(key)
+        if (in_span := inner._in_span) is None:
+            return self._request(subject, payload, key, idempotent, timeout, metadata)
+        sent = payload, key, idempotent, timeout
+        reply: bytes = in_span("request", self._request, subject, metadata, *sent)
+        return reply
+
+    def _request(
+        self,
+        subject: str,
+        payload: Payload,
+        key: bytes | None,
+        idempotent: bool,
+        timeout: float | None,
+        metadata: Metadata | None,
+    ) -> bytes:
+        inner, left = self._inner, time_left(timeout)
+        tally = Tally(self._router, subject, payload, metadata, inner._pool.now(), left)
+        # The loop sends an idempotent request's duplicate, which is due after half of the timeout.
+        seconds = left / 2 if idempotent and left is not None else None
+        try:
+            inner._engine.wait_within(
+                seconds, tally.request, None if key is None else key_hash(key)
             )
+            if (reply := tally.reply()) is not None:
+                return reply
+            with OwnTimeout(timeout) as left:
+                if tally.size:
+                    return self._loop.run(inner._finish_request, tally, key, idempotent=idempotent)
+                return self._loop.run(
+                    untraced(inner.request),
+                    subject,
+                    payload,
+                    key=key,
+                    idempotent=idempotent,
+                    timeout=left,
+                    metadata=metadata,
+                )
+        except BaseException:
+            if tally.size:
+                self._loop.soon_if_running(inner._abandon_request, tally)
+            raise
+        finally:
+            tally.leave()
 
     def request_all(
         self,
@@ -129,33 +176,54 @@ class Group(Block[awaited.Group]):
     ) -> dict[str, bytes | Error]:
         """Send a request to every peer, and return each one's reply or `Error` by name.
 
-        Ejected peers get the request too. An unreachable one has its last error in the result.
+        Ejected peers get the request too. An unreachable one has its last error in the result. A
+        node that is connected under several addresses is called once, and has one result.
 
         Args:
             subject: The name that selects the peer's handler: 1 to 255 bytes.
             payload: The message, as `bytes` or another buffer.
-            quorum: Return as soon as this many have replied. The other requests are missing from
-                the result and continue until ``timeout``. If the quorum is not reached, all results
-                are returned and nothing is raised: count the replies. Default: wait for all.
+            quorum: Return as soon as this many nodes have replied. The other requests are missing
+                from the result and continue until ``timeout``. Default: wait for all.
             timeout: Seconds to wait for the replies. Default: 5. `None` waits forever.
             metadata: Names and `bytes` values, which the peer finds in `Message.metadata`.
                 Default: none.
 
         Raises:
+            QuorumMissed: All requests have ended, and fewer than ``quorum`` nodes have replied.
             DeadlineExceeded: No peer was connected within ``timeout``.
             Closed: The group is closed.
             ShuttingDown: This node has drained, and no peer is connected.
 
         Example::
 
-            results = group.request_all("orders.put", b"tea", quorum=2)
-            is_stored = sum(isinstance(result, bytes) for result in results.values()) >= 2
+            group.request_all("orders.put", b"tea", quorum=2)
         """
-        request_all = self._inner.request_all
-        with OwnTimeout(timeout) as left:
-            return self._loop.run(
-                request_all, subject, payload, quorum=quorum, timeout=left, metadata=metadata
-            )
+        request_all = self._request_all
+        if (in_span := self._inner._in_span) is None:
+            return request_all(subject, payload, quorum, timeout, metadata)
+        results: dict[str, bytes | Error] = in_span(
+            "request_all", request_all, subject, metadata, payload, quorum, timeout, quorum=quorum
+        )
+        return results
+
+    def _request_all(
+        self,
+        subject: str,
+        payload: Payload,
+        quorum: int | None,
+        timeout: float | None,
+        metadata: Metadata | None,
+    ) -> dict[str, bytes | Error]:
+        tallies, left = self._inner._tallies, time_left(timeout)
+        tally = tallies.broadcast(subject, payload, quorum, left, metadata)
+        try:
+            self._inner._engine.wait_for(tally.request_all, left)
+            if (results := tally.success()) is not None:
+                return results
+            with OwnTimeout(None):
+                return self._loop.run(tallies.finish, tally)
+        finally:
+            tally.leave()
 
     def send(
         self,
@@ -189,9 +257,27 @@ class Group(Block[awaited.Group]):
 
             group.send("temperature", b"21", key="kitchen")
         """
-        with OwnTimeout(timeout) as left:
-            send = self._inner.send
-            self._loop.do(send, subject, payload, key=key, timeout=left, metadata=metadata)
+        if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
+            check_seconds("timeout", timeout)
+        if (in_span := self._inner._in_span) is None:
+            self._send(subject, payload, key, timeout, metadata)
+        else:
+            in_span("send", self._send, subject, metadata, payload, key, timeout)
+
+    def _send(
+        self,
+        subject: str,
+        payload: Payload,
+        key: bytes | str | None,
+        timeout: float | None,
+        metadata: Metadata | None,
+    ) -> None:
+        inner, hashed = self._inner, None if key is None else key_hash(key_bytes(key))
+        payload = payload if type(payload) is bytes else frozen(inner._pool, payload)
+        if inner._engine.call(self._router.send, subject, payload, hashed, metadata) is not True:
+            send = untraced(inner.send)
+            with OwnTimeout(timeout) as left:
+                self._loop.do(send, subject, payload, key=key, timeout=left, metadata=metadata)
 
     def send_all(
         self,
@@ -203,7 +289,8 @@ class Group(Block[awaited.Group]):
     ) -> dict[str, Error | None]:
         """Send a one-way message to every peer, waiting for credit for up to ``timeout`` seconds.
 
-        A peer without credit does not delay the message to those that have some.
+        A peer without credit does not delay the message to those that have some. A node that is
+        connected under several addresses gets it once, and has one result.
 
         Args:
             subject: The name that selects the peers' handlers or subscriptions: 1 to 255 bytes.
@@ -225,9 +312,26 @@ class Group(Block[awaited.Group]):
             results = group.send_all("cache.clear", b"orders")
             missed = [name for name, error in results.items() if error is not None]
         """
-        with OwnTimeout(timeout) as left:
-            send_all = self._inner.send_all
-            return self._loop.run(send_all, subject, payload, timeout=left, metadata=metadata)
+        if (in_span := self._inner._in_span) is None:
+            return self._send_all(subject, payload, timeout, metadata)
+        results: dict[str, Error | None]
+        results = in_span("send_all", self._send_all, subject, metadata, payload, timeout)
+        return results
+
+    def _send_all(
+        self, subject: str, payload: Payload, timeout: float | None, metadata: Metadata | None
+    ) -> dict[str, Error | None]:
+        inner, tallies = self._inner, self._inner._tallies
+        payload = payload if type(payload) is bytes else frozen(inner._pool, payload)
+        tally = tallies.message(subject, payload, time_left(timeout), metadata)
+        try:
+            if (unsent := inner._engine.call(tally.send_all)) != []:
+                unsent = None if unsent is NotImplemented else unsent
+                with OwnTimeout(None):
+                    self._loop.run(send_to_rest, tallies.call_of(tally), tally, unsent)
+            return tally.results()
+        finally:
+            tally.leave()
 
     def open_stream(
         self,

@@ -3,28 +3,34 @@
 from __future__ import annotations
 
 import functools
-import inspect
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Final
+from types import BuiltinMethodType, NoneType
+from typing import Any, Final
 
 import ztransport as awaited
 from ztransport._buffers import listed
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
 from ztransport._types import Metadata, Payload
-from ztransport._ztransport import PeerHandle
+from ztransport._ztransport import Engine, PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 from ztransport.security import Identity, TLSSession
 from ztransport.statistics import PeerStatistics
 from ztransport.sync._loop import OwnTimeout, time_left
-from ztransport.sync._proxy import Block, Handle
+from ztransport.sync._proxy import Block, Handle, untraced
 from ztransport.sync._stream import Pairs, StreamMethods
 
-_UNTRACED: Final = inspect.unwrap(awaited.Peer.request)
-"""The original async `Peer.request`. While tracing has replaced it, blocking calls go through the
-background loop instead of straight to the engine, so that they are traced.
-"""
+_PLAIN: Final = frozenset({NoneType, bytes, bytearray, str, dict, awaited.Peer})
+
+
+def _at_once(engine: Engine, method: Callable[..., Any], *arguments: object) -> Any:
+    """Call a method of the extension from this thread; `NotImplemented` if the loop must do it.
+
+    It must if tracing has replaced the method, or if an argument could run Python code.
+    """
+    is_plain = type(method) is BuiltinMethodType and _PLAIN.issuperset(map(type, arguments))
+    return engine.call(method, *arguments) if is_plain else NotImplemented
 
 
 class Reply(Handle[awaited.Reply]):
@@ -46,7 +52,9 @@ class Reply(Handle[awaited.Reply]):
 
             reply.send(b"job 7")
         """
-        self._loop.do(self._inner.send, payload)
+        inner = self._inner
+        if _at_once(inner._engine, inner.send, payload) is NotImplemented:
+            self._loop.do(inner.send, payload)
 
     def fault(self, reason: Exception | int, text: str = "") -> None:
         """Reply with an `Error`, or with the code and text of a rejection.
@@ -70,6 +78,10 @@ class Message(Handle[awaited.Message]):
     """A request or a one-way message, as a handler or a subscriber gets it."""
 
     __slots__ = ()
+
+    def _call(self, method: Callable[..., Any], *arguments: object) -> Any:
+        result = _at_once(self._inner.peer._engine, method, *arguments)
+        return self._loop.call(method, *arguments) if result is NotImplemented else result
 
     @property
     def payload(self) -> bytes:
@@ -106,7 +118,7 @@ class Message(Handle[awaited.Message]):
         Raises:
             NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
         """
-        self._loop.call(self._inner.set_headers, headers)
+        self._call(self._inner.set_headers, headers)
 
     def set_trailers(self, trailers: Metadata | Pairs) -> None:
         """Set the trailers (trailing metadata) that a gRPC client gets after the reply.
@@ -117,7 +129,7 @@ class Message(Handle[awaited.Message]):
         Raises:
             NotSupported: As for `set_headers`.
         """
-        self._loop.call(self._inner.set_trailers, trailers)
+        self._call(self._inner.set_trailers, trailers)
 
     def send_headers(self, headers: Metadata | Pairs = ()) -> None:
         """Send these headers, and any that were set before, to a gRPC client now.
@@ -128,7 +140,7 @@ class Message(Handle[awaited.Message]):
         Raises:
             NotSupported: As for `set_headers`.
         """
-        self._loop.call(self._inner.send_headers, headers)
+        self._call(self._inner.send_headers, headers)
 
     def set_compression(self, encoding: str | None) -> None:
         """Compress replies, if the gRPC client accepts that. Call it before the headers are sent.
@@ -140,7 +152,7 @@ class Message(Handle[awaited.Message]):
         Raises:
             NotSupported: The caller is not a gRPC client.
         """
-        self._loop.call(self._inner.set_compression, encoding)
+        self._call(self._inner.set_compression, encoding)
 
     @property
     def metadata_pairs(self) -> list[tuple[str, bytes]]:
@@ -161,7 +173,7 @@ class Message(Handle[awaited.Message]):
             waiting: list[zt.Reply] = []
             node.handle("jobs.take", lambda message: waiting.append(message.defer()))
         """
-        return Reply(self._loop.call(self._inner.defer), self._loop)
+        return Reply(self._call(self._inner.defer), self._loop)
 
     def forward(self, peer: Peer, subject: str | None = None) -> None:
         """Forward the message to another peer, which replies in place of the handler.
@@ -182,7 +194,9 @@ class Message(Handle[awaited.Message]):
 
             node.handle("orders.get", lambda message: message.forward(peer))
         """
-        self._loop.do(self._inner.forward, peer._inner, subject)
+        forward = self._inner.forward
+        if _at_once(self._inner.peer._engine, forward, peer._inner, subject) is NotImplemented:
+            self._loop.do(forward, peer._inner, subject)
 
 
 class Stream(StreamMethods):
@@ -217,7 +231,9 @@ class Peer(Block[awaited.Peer]):
     __slots__ = ()
 
     def _leave(self, _error: BaseException | None, /) -> None:
-        self._loop.do_close(self._inner.__aexit__, None, None, None)
+        inner = self._inner
+        if inner._engine.call(inner._leave_to_others) is not True:
+            self._loop.do_close(inner.__aexit__, None, None, None)
 
     def request(
         self,
@@ -266,20 +282,25 @@ class Peer(Block[awaited.Peer]):
             except zt.Rejected as error:
                 print(error.code, error.text)
         """
-        inner = self._inner
-        if awaited.Peer.request is _UNTRACED:
-            left = time_left(timeout)
-            try:
-                reply: bytes = inner._engine.wait_for(
-                    inner._request, subject, payload, left, metadata
-                )
-            except Error as error:
-                inner._name(error, subject, left)
-                raise
-            if reply is not NotImplemented:
-                return reply
+        if (in_span := self._inner._in_span) is None:
+            return self._request(subject, payload, timeout, metadata)
+        reply: bytes = in_span("request", self._request, subject, metadata, payload, timeout)
+        return reply
+
+    def _request(
+        self, subject: str, payload: Payload, timeout: float | None, metadata: Metadata | None
+    ) -> bytes:
+        inner, left = self._inner, time_left(timeout)
+        try:
+            reply: bytes = inner._engine.wait_for(inner._request, subject, payload, left, metadata)
+        except Error as error:
+            inner._name(error, subject, left)
+            raise
+        if reply is not NotImplemented:
+            return reply
+        request = untraced(inner.request)
         with OwnTimeout(timeout) as left:
-            return self._loop.run(inner.request, subject, payload, timeout=left, metadata=metadata)
+            return self._loop.run(request, subject, payload, timeout=left, metadata=metadata)
 
     def request_many(
         self,
@@ -306,11 +327,29 @@ class Peer(Block[awaited.Peer]):
             results = peer.request_many("orders.get", [b"7", b"8"])
             failures = [result for result in results if isinstance(result, zt.Error)]
         """
-        items = listed(payloads)
+        items, request_many = listed(payloads), self._request_many
+        if (in_span := self._inner._in_span) is None:
+            return request_many(subject, items, timeout, metadata)
+        results: list[bytes | Error]
+        results = in_span("request_many", request_many, subject, metadata, items, timeout)
+        return results
+
+    def _request_many(
+        self, subject: str, items: list[Payload], timeout: float | None, metadata: Metadata | None
+    ) -> list[bytes | Error]:
+        inner, left = self._inner, time_left(timeout)
+        results: list[bytes | Error]
+        try:
+            results = inner._engine.wait_for(inner._request_many, subject, items, left, metadata)
+        except Error as error:
+            inner._name(error, subject, left)
+            raise
+        if results is not NotImplemented:
+            inner._name_all(results, subject, left)
+            return results
+        request_many = untraced(inner.request_many)
         with OwnTimeout(timeout) as left:
-            return self._loop.run(
-                self._inner.request_many, subject, items, timeout=left, metadata=metadata
-            )
+            return self._loop.run(request_many, subject, items, timeout=left, metadata=metadata)
 
     def send(
         self,
@@ -348,12 +387,24 @@ class Peer(Block[awaited.Peer]):
         if timeout is not None:
             check_seconds("timeout", timeout)
         inner = self._inner
-        if (
-            awaited.Peer.request is not _UNTRACED
-            or inner._engine.call(inner._send, subject, payload, metadata) is not True
-        ):
-            with OwnTimeout(timeout) as left:
-                self._loop.do(inner.send, subject, payload, metadata=metadata, timeout=left)
+        if inner._in_span is not None:
+            inner._in_span("send", self._send, subject, metadata, payload, timeout)
+        elif inner._engine.call(inner._send, subject, payload, metadata) is not True:
+            self._send_in_loop(subject, payload, timeout, metadata)
+
+    def _send(
+        self, subject: str, payload: Payload, timeout: float | None, metadata: Metadata | None
+    ) -> None:
+        inner = self._inner
+        if inner._engine.call(inner._send, subject, payload, metadata) is not True:
+            self._send_in_loop(subject, payload, timeout, metadata)
+
+    def _send_in_loop(
+        self, subject: str, payload: Payload, timeout: float | None, metadata: Metadata | None
+    ) -> None:
+        send = untraced(self._inner.send)
+        with OwnTimeout(timeout) as left:
+            self._loop.do(send, subject, payload, metadata=metadata, timeout=left)
 
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
         """Send a one-way message without waiting.
@@ -376,10 +427,8 @@ class Peer(Block[awaited.Peer]):
                 print("dropped a reading")
         """
         inner = self._inner
-        if awaited.Peer.request is not _UNTRACED:
-            # The span must end in this thread. A logging handler may be calling, and hold its lock:
-            # an exporter's warning in the loop's thread would then wait for that lock for good.
-            inner._send_in_span(self._send_untraced, subject, payload, metadata)
+        if inner._in_span is not None:
+            inner._in_span("send", self._send_untraced, subject, metadata, payload)
         elif inner._engine.call(inner.send_nowait, subject, payload, metadata) is NotImplemented:
             self._loop.do(inner.send_nowait, subject, payload, metadata)
 
@@ -408,7 +457,18 @@ class Peer(Block[awaited.Peer]):
 
             peer.send_many("temperature", [b"20", b"21", b"23"])
         """
-        self._loop.do(self._inner.send_many, subject, listed(payloads), metadata=metadata)
+        inner, items = self._inner, payloads if type(payloads) is list else listed(payloads)
+        if inner._in_span is None:
+            self._send_many(subject, items, metadata)
+        else:
+            inner._in_span("send_many", self._send_many, subject, metadata, items)
+
+    def _send_many(self, subject: str, items: list[Payload], metadata: Metadata | None) -> None:
+        inner = self._inner
+        sent = inner._engine.call(inner._send_many, subject, items, 0, metadata)
+        if sent != len(items):
+            rest = items[0 if sent is NotImplemented else sent :]
+            self._loop.do(untraced(inner.send_many), subject, rest, metadata=metadata)
 
     def wait_room(self, subject: str) -> None:
         """Wait until a message on ``subject`` may be sent again after `WouldBlock`.
@@ -421,7 +481,9 @@ class Peer(Block[awaited.Peer]):
         Raises:
             Error: The peer has ended for good, as for `send`.
         """
-        self._loop.run(self._inner.wait_room, subject)
+        inner = self._inner
+        if inner._engine.call(inner._has_room, subject) is not True:
+            self._loop.run(inner.wait_room, subject)
 
     def open_stream(
         self,

@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from types import TracebackType
-from typing import Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, cast
 
 from ztransport._errors import UsedAfterFork
 from ztransport.sync._loop import BackgroundLoop
 
 Inner = TypeVar("Inner")
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+
+def untraced(method: Method) -> Method:
+    """Return a bound async method without its span, for a blocking call that has its own."""
+    if (original := getattr(method, "__wrapped__", None)) is None:
+        return method
+    return cast("Method", functools.partial(original, cast("Any", method).__self__))
 
 
 class Handle(Generic[Inner]):

@@ -133,6 +133,8 @@ pub struct PeerInfo {
     pub connection_id: Option<u64>,
     /// The node id in the peer's HELLO.
     pub node_id: String,
+    /// The instance number in the peer's HELLO, if it has one (W-100).
+    pub instance: Option<u64>,
     /// The address that the peer advertises; empty if it cannot be dialled.
     pub advertise: String,
     /// The largest message that a connected ZT/1 peer accepts, in bytes.

@@ -33,6 +33,11 @@ fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
     main.eq(threading.call_method0("get_ident")?)
 }
 
+fn deadline_after(seconds: Option<f64>) -> Option<Instant> {
+    let timeout = Duration::try_from_secs_f64(seconds?).ok()?;
+    Instant::now().checked_add(timeout)
+}
+
 /// Undoes the last read of a stream or subscription, which returned `taken`: one item or a list.
 pub(crate) fn put_back(source: &Bound<'_, PyAny>, taken: &Bound<'_, PyAny>) -> PyResult<()> {
     let py = source.py();
@@ -94,11 +99,12 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
     }
 
     /// Calls a method that returns either its result or a [`Waiter`], and blocks until the waiter
-    /// has the result.
+    /// has the result. Returns Python's `None` if `seconds` pass first.
     pub(crate) fn wait_for(
         mut self,
         method: &Bound<'py, PyAny>,
         arguments: &Bound<'py, PyTuple>,
+        seconds: Option<f64>,
     ) -> PyResult<Py<PyAny>> {
         // Take over polling the engine from the event loop before the request is written. Otherwise
         // a fast reply would wake the event loop instead of this thread.
@@ -107,7 +113,9 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         let Ok(waiter) = result.cast::<Waiter>() else {
             return self.leave().map(|()| result.unbind());
         };
-        self.sleep(waiter.get(), None)?;
+        if !self.sleep(waiter.get(), deadline_after(seconds))? {
+            return Ok(method.py().None());
+        }
         drop(self);
         waiter.get().unwrap()
     }
@@ -120,8 +128,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         readable: &Bound<'py, PyAny>,
         seconds: Option<f64>,
     ) -> PyResult<Py<PyAny>> {
-        let timeout = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let deadline = deadline_after(seconds);
         loop {
             self.hold();
             let taken = take.call0();

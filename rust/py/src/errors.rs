@@ -45,6 +45,12 @@ pub(crate) fn closed(py: Python<'_>, what: &str) -> PyErr {
     error(py, "Closed", &format!("this side closed the {what}"), None)
 }
 
+/// Returns the error of a wait whose engine has closed. It may be for a request that has run.
+pub(crate) fn closed_while_waiting(py: Python<'_>) -> PyErr {
+    let text = "this side closed the node";
+    error(py, "Closed", text, Some(Retry::Unknown))
+}
+
 /// Returns the `WouldBlock` error for a send that cannot proceed. Its text blames missing
 /// flow-control credit if the peer is connected (`is_up`), and otherwise the missing connection.
 pub(crate) fn would_block(py: Python<'_>, is_up: bool) -> PyErr {

@@ -599,6 +599,9 @@ impl Peers {
             local_address: conn.map(Connection::local_address),
             connection_id: conn.map(|conn| conn.key.to_caller()),
             node_id: hello.map(|hello| hello.node_id.clone()).unwrap_or_default(),
+            instance: hello
+                .map(|hello| hello.instance)
+                .filter(|number| *number != 0),
             advertise: hello
                 .map(|hello| hello.advertise.clone())
                 .unwrap_or_default(),

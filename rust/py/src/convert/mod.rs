@@ -11,7 +11,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyBytes, PyDict, PyList, PyMapping, PySlice, PyString, PyTuple};
+use pyo3::types::{PyByteArray, PyBytes, PyDict, PyList, PyMapping, PySlice, PyString, PyTuple};
 use ztransport_proto::event::Body;
 use ztransport_proto::limits::SUBJECT_NAME_BYTES_MAX;
 use ztransport_proto::metadata;
@@ -226,6 +226,21 @@ pub(crate) fn check_subject(py: Python<'_>, name: &str) -> PyResult<()> {
     let length = name.len();
     let text = format!("a subject must have 1 to {SUBJECT_NAME_BYTES_MAX} bytes, not {length}");
     Err(errors::configuration(py, &text))
+}
+
+/// Whether a payload can be read without running Python code.
+#[inline]
+pub(crate) fn is_plain(payload: &Bound<'_, PyAny>) -> bool {
+    payload.is_instance_of::<PyBytes>() || payload.is_exact_instance_of::<PyByteArray>()
+}
+
+/// Whether metadata can be read without running Python code.
+#[inline]
+pub(crate) fn is_plain_metadata(metadata: Option<&Bound<'_, PyAny>>) -> bool {
+    metadata.is_none_or(|metadata| {
+        let pairs = metadata.cast_exact::<PyDict>();
+        pairs.is_ok_and(|pairs| pairs.values().iter().all(|value| is_plain(&value)))
+    })
 }
 
 /// Converts a timeout in seconds to a duration of at least 1 ms; `None` from one day up to

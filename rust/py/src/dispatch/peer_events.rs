@@ -12,6 +12,7 @@ use ztransport_proto::fault::Retry;
 use crate::cluster;
 use crate::dispatch::{long_waits, order, streams};
 use crate::errors;
+use crate::group::tally::Tally;
 use crate::handlers::pool;
 use crate::peer::departed;
 use crate::peer::entry::{HandleRef, PeerEntry, new_peer_handle};
@@ -477,6 +478,9 @@ pub(crate) fn complete(
     let taken = engine.get().with(py, |core| core.waiters.take(token))?;
     match taken {
         Some(Entry::Call { waiter, .. }) => waiter.get().resume(py, outcome),
+        Some(Entry::Tallied {
+            tally, position, ..
+        }) => Tally::complete(tally.bind(py).cast()?, position, outcome),
         Some(Entry::Part {
             group, position, ..
         }) => {

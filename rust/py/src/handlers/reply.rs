@@ -77,7 +77,13 @@ impl Reply {
             self.request,
             body,
             false,
-        )
+        )?;
+        // A write costs a thread less than waking the event loop for it.
+        let engine = self.peer_handle.get().engine.get();
+        match engine.is_application_thread() {
+            true => engine.with(payload.py(), |core| core.pace(true)),
+            false => Ok(()),
+        }
     }
 
     /// Reply with an `Error`, or with the code and text of a rejection.
@@ -100,6 +106,11 @@ impl Reply {
             return Ok(());
         }
         fault(reason.py(), self.peer_handle.get(), self.request, &chosen)
+    }
+
+    #[getter]
+    fn _engine(&self, py: Python<'_>) -> Py<Engine> {
+        self.peer_handle.get().engine.clone_ref(py)
     }
 }
 

@@ -1,7 +1,9 @@
 //! The handle of a peer: its connection state, its identity, and its name in errors and logs.
 
+use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU8, AtomicUsize, Ordering};
 
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -68,6 +70,7 @@ pub(crate) type Names = (Py<PyString>, Option<Py<PyString>>);
 struct Details {
     info: Option<PeerInfo>,
     names: Option<Names>,
+    instance: Option<u64>,
     gone: bool,
     failure: Option<Failure>,
 }
@@ -93,6 +96,9 @@ pub(crate) struct PeerHandle {
     is_grpc_server: AtomicBool,
     /// The largest payload that a stream may be opened with.
     opening_bytes_max: AtomicUsize,
+    /// The number of `Node.connect` calls that wait for this peer or have returned it, less the
+    /// blocks on it that have exited. It changes only where the engine may be used.
+    pub(crate) users: AtomicIsize,
 }
 
 impl Drop for PeerHandle {
@@ -101,6 +107,13 @@ impl Drop for PeerHandle {
             in_destructor(|py| Engine::on_drop(self.engine.bind(py), Dropped::Peer(self.peer())));
         }
     }
+}
+
+/// Combines a peer's instance number with its node id, which a certificate may vouch for. The hash
+/// is keyed, so that no node can pass for one with another id (W-100).
+fn instance_of(info: &PeerInfo) -> Option<u64> {
+    static KEYS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    Some(KEYS.hash_one((&info.node_id, info.instance?)))
 }
 
 /// Sets the `peer` and `_call` attributes of a `ztransport.Error`, so that its message names the
@@ -137,6 +150,7 @@ impl PeerHandle {
             closes_on_drop: AtomicBool::new(false),
             is_grpc_server: AtomicBool::new(false),
             opening_bytes_max: AtomicUsize::new(FRAGMENT_BYTES_MAX),
+            users: AtomicIsize::new(0),
         }
     }
 
@@ -169,6 +183,13 @@ impl PeerHandle {
             Some(pairs) if self.is_grpc_server() => convert::header_block(pairs),
             _ => convert::metadata_block(metadata),
         }
+    }
+
+    /// Counts a further user if the peer has one and is connected, and returns whether it did.
+    pub(crate) fn share(&self) -> bool {
+        let is_shared = self.is_up() && self.users.load(Ordering::Relaxed) > 0;
+        self.users.fetch_add(is_shared.into(), Ordering::Relaxed);
+        is_shared
     }
 
     pub(crate) fn was_up(&self) -> bool {
@@ -255,10 +276,19 @@ impl PeerHandle {
     /// previous ones.
     pub(crate) fn set_info(&self, info: Option<PeerInfo>) {
         let mut known = self.known.lock();
-        if info.is_some() {
-            known.info = info;
+        if let Some(info) = info {
+            if info.connection_id.is_some() {
+                known.instance = instance_of(&info);
+            }
+            known.info = Some(info);
             known.names = None;
         }
+    }
+
+    /// Identifies the node of the latest connection, whatever its address; `None` if the peer has
+    /// sent no instance number.
+    pub(crate) fn instance(&self) -> Option<u64> {
+        self.known.lock().instance
     }
 
     /// Marks the peer as connected or disconnected. Returns whether it was connected before.

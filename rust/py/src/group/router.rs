@@ -1,0 +1,251 @@
+//! The native view of a group's pool: which replica takes a call now.
+
+use std::mem::take;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList, PyString};
+use pyo3::{PyTraverseError, PyVisit, intern};
+
+use crate::convert;
+use crate::group::choice::{self, CallCounts};
+use crate::peer::handle::PeerHandle;
+use crate::runtime::core::Engine;
+use crate::runtime::guarded::Guarded;
+use crate::runtime::notifier::Notifier;
+
+pub(super) type Replica<'py> = Bound<'py, CallCounts>;
+
+/// A tally, a position in it, and that request's reply or error; `None` if it has yet to be sent.
+type Unsettled = (Py<PyAny>, usize, Option<Py<PyAny>>);
+
+/// Starts the calls of a group that need no Python code.
+#[pyclass(frozen, module = "ztransport._ztransport")]
+pub(crate) struct Router {
+    pub(super) engine: Py<Engine>,
+    pool: Py<PyAny>,
+    pub(super) replicas: Py<PyDict>,
+    healthy: Py<PyList>,
+    ejected: Py<PyList>,
+    pub(super) budget: Py<CallCounts>,
+    pub(super) callers: Py<CallCounts>,
+    is_grpc: bool,
+    /// Whether the engine's timers may time requests out. Those of a mock clock are in Python.
+    pub(super) is_real_time: bool,
+    unsettled: Guarded<Vec<Unsettled>>,
+    /// It is notified when `take_unsettled` has more to return.
+    #[pyo3(get)]
+    changed: Py<Notifier>,
+    broadcasts: AtomicUsize,
+    /// It is notified when `broadcasts` drops to 0.
+    #[pyo3(get)]
+    idle: Py<Notifier>,
+}
+
+#[pymethods]
+impl Router {
+    #[new]
+    fn new(engine: &Bound<'_, Engine>, pool: &Bound<'_, PyAny>) -> PyResult<Router> {
+        let (py, balancer) = (pool.py(), pool.getattr("balancer")?);
+        let notifier = || Py::new(py, Notifier::new(engine.clone().unbind()));
+        Ok(Router {
+            engine: engine.clone().unbind(),
+            pool: pool.clone().unbind(),
+            replicas: pool.getattr("replicas")?.extract()?,
+            healthy: balancer.getattr("healthy")?.extract()?,
+            ejected: balancer.getattr("ejected")?.extract()?,
+            budget: pool.getattr("budget")?.extract()?,
+            callers: pool.getattr("tallied")?.extract()?,
+            is_grpc: pool.getattr("is_grpc")?.extract()?,
+            is_real_time: pool.getattr("is_real_time")?.extract()?,
+            unsettled: Guarded::default(),
+            changed: notifier()?,
+            broadcasts: AtomicUsize::new(0),
+            idle: notifier()?,
+        })
+    }
+
+    /// Send a one-way message to the next replica, or to that of a key; return whether it was sent.
+    fn send(
+        &self,
+        subject: &str,
+        payload: &Bound<'_, PyAny>,
+        key_hash: Option<u64>,
+        metadata: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<bool> {
+        let py = payload.py();
+        let Some((replica, peer)) = self.choose(py, key_hash)? else {
+            return Ok(false);
+        };
+        let Some(block) = self.prepare(subject, payload, metadata)? else {
+            return Ok(false);
+        };
+        let is_sent = self.offer(&replica, peer.get(), subject, payload, &block)?;
+        if is_sent {
+            self.commit(py, key_hash)?;
+        }
+        Ok(is_sent)
+    }
+
+    /// Return the peer of a key; `None` if the event loop must choose it.
+    fn peer_for<'py>(
+        &self,
+        py: Python<'py>,
+        key_hash: u64,
+    ) -> PyResult<Option<Bound<'py, PeerHandle>>> {
+        Ok(self.choose(py, Some(key_hash))?.map(|(_, peer)| peer))
+    }
+
+    /// Return the tally, position and outcome of each request that needs a verdict, or is unsent.
+    fn take_unsettled(&self) -> Vec<Unsettled> {
+        self.unsettled.with(take)
+    }
+
+    /// The number of broadcasts with a request that has not ended.
+    #[getter]
+    fn broadcasts(&self) -> usize {
+        self.broadcasts.load(Relaxed)
+    }
+
+    #[expect(clippy::needless_pass_by_value, reason = "PyO3 fixes the signature")]
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.pool)?;
+        visit.call(&self.replicas)?;
+        visit.call(&self.healthy)?;
+        visit.call(&self.ejected)
+    }
+}
+
+impl Router {
+    /// Whether the group accepts calls, and has a connection.
+    pub(super) fn is_ready(&self, py: Python<'_>) -> PyResult<bool> {
+        self.engine.get().check_caller(py)?;
+        let is_empty = self.healthy.bind(py).is_empty() && self.ejected.bind(py).is_empty();
+        Ok(!is_empty && !is_set(self.pool.bind(py), intern!(py, "is_closing"))?)
+    }
+
+    /// Returns the balancer's choice and its connection, unless an ejected replica may be due for a
+    /// trial. A caller that uses the choice must then [`commit`](Router::commit) it.
+    pub(super) fn choose<'py>(
+        &self,
+        py: Python<'py>,
+        key_hash: Option<u64>,
+    ) -> PyResult<Option<(Replica<'py>, Bound<'py, PeerHandle>)>> {
+        if !self.is_ready(py)? || !self.ejected.bind(py).is_empty() {
+            return Ok(None);
+        }
+        let replica = match key_hash {
+            Some(key_hash) => choice::key_owner(self.healthy.bind(py), key_hash)?,
+            None => choice::least_busy(self.healthy.bind(py))?,
+        };
+        Ok(connection(&replica)?.map(|peer| (replica, peer)))
+    }
+
+    pub(super) fn commit(&self, py: Python<'_>, key_hash: Option<u64>) -> PyResult<()> {
+        key_hash.map_or_else(|| choice::rotate(self.healthy.bind(py)), |_| Ok(()))
+    }
+
+    /// Checks a call's arguments, and encodes its metadata. Returns `None` if they need Python code
+    /// and this is an application thread.
+    pub(super) fn prepare(
+        &self,
+        subject: &str,
+        payload: &Bound<'_, PyAny>,
+        metadata: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Option<Vec<u8>>> {
+        let is_plain = convert::is_plain(payload) && convert::is_plain_metadata(metadata);
+        if !is_plain && self.engine.get().is_application_thread() {
+            return Ok(None);
+        }
+        convert::check_subject(payload.py(), subject)?;
+        convert::deferred_body(payload, &mut None)?;
+        match metadata {
+            Some(pairs) if self.is_grpc => convert::header_block(pairs).map(Some),
+            _ => convert::metadata_block(metadata).map(Some),
+        }
+    }
+
+    /// Sends a one-way message to a replica, unless it would wait or fail. Python then tries again,
+    /// and reports the error.
+    pub(super) fn offer(
+        &self,
+        replica: &Replica<'_>,
+        peer: &PeerHandle,
+        subject: &str,
+        payload: &Bound<'_, PyAny>,
+        block: &[u8],
+    ) -> PyResult<bool> {
+        let mut held = None;
+        let body = convert::deferred_body(payload, &mut held)?;
+        let sent = (self.engine.get()).with(payload.py(), |core| {
+            peer.send_now(core, subject, body, block, true)
+        })?;
+        let is_sent = matches!(sent, Ok(true));
+        if is_sent {
+            replica.get().count_call();
+        }
+        Ok(is_sent)
+    }
+
+    /// Whether a reply changes what `verdicts.py` knows of a replica's health.
+    pub(super) fn needs_verdict(
+        &self,
+        replica: &Replica<'_>,
+        subject: &Bound<'_, PyString>,
+    ) -> PyResult<bool> {
+        let failures = intern!(replica.py(), "failures");
+        Ok(self.is_grpc || is_set(replica, failures)? || has_failed(replica, subject)?)
+    }
+
+    /// Leaves one request of a tally to the group's Python task, unless that has ended.
+    pub(super) fn leave_unsettled(
+        &self,
+        tally: &Bound<'_, PyAny>,
+        position: usize,
+        outcome: Option<Py<PyAny>>,
+    ) -> PyResult<()> {
+        let py = tally.py();
+        if is_set(self.pool.bind(py), intern!(py, "is_closed"))? {
+            return Ok(());
+        }
+        (self.unsettled.lock()).push((tally.clone().unbind(), position, outcome));
+        self.changed.get().notify(py)
+    }
+
+    pub(super) fn begin_broadcast(&self) {
+        self.broadcasts.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn end_broadcast(&self, py: Python<'_>) -> PyResult<()> {
+        match self.broadcasts.fetch_sub(1, Relaxed) {
+            1 => self.idle.get().notify(py),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns a replica's connection, if it is in service.
+pub(super) fn connection<'py>(replica: &Replica<'py>) -> PyResult<Option<Bound<'py, PeerHandle>>> {
+    let py = replica.py();
+    if !is_set(replica, intern!(py, "is_connected"))? {
+        return Ok(None);
+    }
+    let peer = replica.getattr(intern!(py, "peer"))?.cast_into().ok();
+    Ok(peer.filter(|peer: &Bound<'_, PeerHandle>| peer.get().accepts_calls()))
+}
+
+/// Whether a replica has a record of failed calls on `subject`, which may steer such calls away.
+pub(super) fn has_failed(replica: &Replica<'_>, subject: &Bound<'_, PyString>) -> PyResult<bool> {
+    let py = replica.py();
+    let suspicion = replica.getattr(intern!(py, "suspicion"))?;
+    let callers = replica.getattr(intern!(py, "failing_callers"))?;
+    Ok(
+        suspicion.contains(subject)?
+            || (callers.is_truthy()? && callers.contains((subject, ""))?),
+    )
+}
+
+pub(super) fn is_set(object: &Bound<'_, PyAny>, name: &Bound<'_, PyString>) -> PyResult<bool> {
+    object.getattr(name)?.is_truthy()
+}

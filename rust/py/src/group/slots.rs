@@ -1,0 +1,93 @@
+//! The state of a tally: a slot for each replica, of which only one may count for each node.
+
+use std::mem::replace;
+
+use foldhash::HashMap;
+use pyo3::prelude::*;
+
+use crate::group::choice::CallCounts;
+use crate::peer::handle::PeerHandle;
+
+pub(super) enum State {
+    /// The message is left to Python, which sends it or decides on its failure.
+    Open,
+    /// The engine has the request, under this token.
+    Sent(u64),
+    /// The request to a single replica has failed. Its caller decides on a retry.
+    Failed(Py<PyAny>),
+    Ended(Py<PyAny>),
+    /// The replica is a node that another slot stands for.
+    Duplicate,
+}
+
+pub(super) struct Slot {
+    pub(super) replica: Py<CallCounts>,
+    pub(super) peer: Option<Py<PeerHandle>>,
+    pub(super) state: State,
+}
+
+/// Methods return the objects that they replace, which must not be dropped under the mutex.
+#[derive(Default)]
+pub(super) struct Slots {
+    pub(super) slots: Vec<Slot>,
+    /// The position that stands for each node, by `PeerHandle::instance`.
+    claims: HashMap<u64, usize>,
+    ended: usize,
+    pub(super) replies: usize,
+    /// Whether the requests continue without their caller, so that closing must wait for them.
+    pub(super) outlasts_caller: bool,
+    /// The token that wakes the caller.
+    pub(super) caller: Option<u64>,
+}
+
+impl Slots {
+    /// Adds a slot, and returns its position.
+    pub(super) fn add(&mut self, replica: Py<CallCounts>, peer: Option<Py<PeerHandle>>) -> usize {
+        self.slots.push(Slot {
+            replica,
+            peer,
+            state: State::Open,
+        });
+        self.slots.len() - 1
+    }
+
+    /// Makes a slot stand for the node that its peer is connected to. Returns `false` if another
+    /// slot does. A peer without an instance number counts as a node of its own.
+    pub(super) fn claim(&mut self, position: usize) -> bool {
+        let peer = self.slots[position].peer.as_ref();
+        let instance = peer.and_then(|peer| peer.get().instance());
+        instance.is_none_or(|instance| *self.claims.entry(instance).or_insert(position) == position)
+    }
+
+    pub(super) fn has_ended(&self, position: usize) -> bool {
+        matches!(
+            self.slots[position].state,
+            State::Ended(_) | State::Duplicate
+        )
+    }
+
+    /// Sets the final state of a slot that has not ended, and returns its former state.
+    pub(super) fn end(&mut self, position: usize, state: State) -> State {
+        self.ended += 1;
+        replace(&mut self.slots[position].state, state)
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.ended == self.slots.len()
+    }
+
+    /// Whether the caller need wait no longer.
+    pub(super) fn is_decided(&self, quorum: Option<usize>) -> bool {
+        let has_quorum = quorum.is_some_and(|quorum| self.replies >= quorum);
+        !self.slots.is_empty() && (has_quorum || self.is_complete())
+    }
+
+    /// Returns the replica and the result of each slot that has one.
+    pub(super) fn results(&self, py: Python<'_>) -> Vec<(Py<CallCounts>, Py<PyAny>)> {
+        let results = self.slots.iter().filter_map(|slot| match &slot.state {
+            State::Ended(result) => Some((slot.replica.clone_ref(py), result.clone_ref(py))),
+            _ => None,
+        });
+        results.collect()
+    }
+}

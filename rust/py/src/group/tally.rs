@@ -1,0 +1,399 @@
+//! One call of a group, and its outcome at each replica that it goes to.
+//!
+//! The requests belong to the tally, not to its caller, and are counted as running until the engine
+//! ends them. So they continue beyond a quorum, and an exception that interrupts the caller at any
+//! point leaves no count behind.
+
+use std::mem::replace;
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::Relaxed;
+
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyString};
+
+use crate::convert;
+use crate::group::choice::CallCounts;
+use crate::group::router::{self, Replica, Router};
+use crate::group::slots::{Slots, State};
+use crate::peer::handle::PeerHandle;
+use crate::runtime::core::{Engine, Waiter};
+use crate::runtime::guarded::Guarded;
+use crate::runtime::waiters::Entry;
+
+/// The call has not begun.
+const NEW: u8 = 0;
+/// The call counts as running, so the group's block waits for it.
+const RUNNING: u8 = 1;
+/// The caller has left.
+const LEFT: u8 = 2;
+
+/// One call of a group, and its outcome at each replica. The caller must `leave` it in the end.
+#[pyclass(frozen, module = "ztransport._ztransport")]
+pub(crate) struct Tally {
+    router: Py<Router>,
+    #[pyo3(get)]
+    subject: Py<PyString>,
+    #[pyo3(get)]
+    payload: Py<PyAny>,
+    #[pyo3(get)]
+    metadata: Option<Py<PyAny>>,
+    #[pyo3(get)]
+    began: f64,
+    #[pyo3(get)]
+    timeout: Option<f64>,
+    #[pyo3(get)]
+    quorum: Option<usize>,
+    stage: AtomicU8,
+    slots: Guarded<Slots>,
+}
+
+#[pymethods]
+impl Tally {
+    #[new]
+    #[pyo3(signature = (router, subject, payload, metadata, began, timeout, quorum = None))]
+    fn new(
+        router: Py<Router>,
+        subject: Py<PyString>,
+        payload: Py<PyAny>,
+        metadata: Option<Py<PyAny>>,
+        began: f64,
+        timeout: Option<f64>,
+        quorum: Option<usize>,
+    ) -> Tally {
+        Tally {
+            router,
+            subject,
+            payload,
+            metadata,
+            began,
+            timeout,
+            quorum,
+            stage: AtomicU8::new(NEW),
+            slots: Guarded::default(),
+        }
+    }
+
+    /// Send the request to the next replica, or to that of a key, and return a waiter for its end.
+    ///
+    /// Returns `None` if the call has not begun, and is left to the event loop.
+    fn request(slf: &Bound<'_, Self>, key_hash: Option<u64>) -> PyResult<Option<Py<Waiter>>> {
+        let (py, own) = (slf.py(), slf.get());
+        let router = own.router.get();
+        let Some((replica, peer)) = router.choose(py, key_hash)? else {
+            return Ok(None);
+        };
+        let is_steered = key_hash.is_none() && router::has_failed(&replica, own.subject.bind(py))?;
+        if is_steered || own.timeout.is_some_and(f64::is_nan) {
+            return Ok(None);
+        }
+        let Some(block) = own.prepare(py)? else {
+            return Ok(None);
+        };
+        let Some(token) = Tally::ask(slf, None, &replica, peer.get(), own.timeout, &block)? else {
+            return Ok(None);
+        };
+        own.slots.with(|slots| {
+            let position = slots.add(replica.unbind(), Some(peer.unbind()));
+            slots.slots[position].state = State::Sent(token);
+        });
+        own.begin();
+        router.budget.get().count_call();
+        router.commit(py, key_hash)?;
+        own.wait(py).map(Some)
+    }
+
+    /// Send the request to each node, and return a waiter for the decision or the first failure.
+    ///
+    /// Returns `None` if the call has not begun, or has left a request to the event loop.
+    fn request_all(slf: &Bound<'_, Self>, seconds: Option<f64>) -> PyResult<Option<Py<Waiter>>> {
+        let (py, own) = (slf.py(), slf.get());
+        let router = own.router.get();
+        let Some(block) = own.begin_broadcast(py)? else {
+            return Ok(None);
+        };
+        own.slots.lock().outlasts_caller = true;
+        router.begin_broadcast();
+        let mut is_all_sent = true;
+        for position in 0..own.size() {
+            let token = match own.claim_connection(py, position)? {
+                None if own.slots.lock().has_ended(position) => continue,
+                Some((replica, peer)) if router.is_real_time => {
+                    Tally::ask(slf, Some(position), &replica, peer.get(), seconds, &block)?
+                }
+                _ => None,
+            };
+            if let Some(token) = token {
+                own.slots.lock().slots[position].state = State::Sent(token);
+            } else {
+                is_all_sent = false;
+                router.leave_unsettled(slf, position, None)?;
+            }
+        }
+        is_all_sent.then(|| own.wait(py)).transpose()
+    }
+
+    /// Send the one-way message to each node that has credit, and return the other positions.
+    ///
+    /// Returns `None` if the call has not begun, and is left to the event loop.
+    fn send_all(&self, py: Python<'_>) -> PyResult<Option<Vec<usize>>> {
+        let Some(block) = self.begin_broadcast(py)? else {
+            return Ok(None);
+        };
+        let (subject, payload) = (self.subject.to_str(py)?, self.payload.bind(py));
+        let mut unsent = Vec::new();
+        for position in 0..self.size() {
+            // The trial call of an ejected replica ends its ejection, which Python decides.
+            if let Some((replica, peer)) = self.claim_connection(py, position)?
+                && !router::is_set(&replica, intern!(py, "is_on_trial"))?
+                && (self.router.get()).offer(&replica, peer.get(), subject, payload, &block)?
+            {
+                self.end(py, position, State::Ended(py.None()))?;
+            } else if !self.slots.lock().has_ended(position) {
+                unsent.push(position);
+            }
+        }
+        Ok(Some(unsent))
+    }
+
+    /// The number of replicas that the call goes to; 0 until it has begun.
+    #[getter]
+    fn size(&self) -> usize {
+        self.slots.lock().slots.len()
+    }
+
+    /// The number of nodes that have replied.
+    #[getter]
+    fn replies(&self) -> usize {
+        self.slots.lock().replies
+    }
+
+    /// Whether the quorum is reached, or every replica has its result.
+    #[getter]
+    fn is_decided(&self) -> bool {
+        self.slots.lock().is_decided(self.quorum)
+    }
+
+    /// Return the reply to `request`, or `None` if there is none.
+    fn reply(&self, py: Python<'_>) -> Option<Py<PyAny>> {
+        self.slots.with(|slots| match &slots.slots.first()?.state {
+            State::Ended(reply) => Some(reply.clone_ref(py)),
+            _ => None,
+        })
+    }
+
+    /// Return the results so far, by the names of their replicas.
+    fn results<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        let named = PyDict::new(py);
+        for (replica, result) in self.slots.with(|slots| slots.results(py)) {
+            named.set_item(replica.getattr(py, intern!(py, "name"))?, result)?;
+        }
+        Ok(named)
+    }
+
+    /// Return the `results` if the call is decided and has not missed its quorum, or else `None`.
+    fn success<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyDict>>> {
+        let is_success = self.is_decided() && self.replies() >= self.quorum.unwrap_or(0);
+        is_success.then(|| self.results(py)).transpose()
+    }
+
+    /// Return a position's replica, and the peer that it was last sent to.
+    fn slot(&self, py: Python<'_>, position: usize) -> (Py<CallCounts>, Option<Py<PeerHandle>>) {
+        self.slots.with(|slots| {
+            let slot = &slots.slots[position];
+            let peer = slot.peer.as_ref().map(|peer| peer.clone_ref(py));
+            (slot.replica.clone_ref(py), peer)
+        })
+    }
+
+    /// Return whether to call ``peer`` for a position. If another one has its node, it has ended.
+    fn claim(&self, py: Python<'_>, position: usize, peer: Py<PeerHandle>) -> PyResult<bool> {
+        let (_former, is_first) = self.slots.with(|slots| {
+            let former = slots.slots[position].peer.replace(peer);
+            (former, slots.claim(position))
+        });
+        if !is_first {
+            self.end(py, position, State::Duplicate)?;
+        }
+        Ok(is_first)
+    }
+
+    /// Set the result of a position of a broadcast, unless it has ended.
+    fn put(&self, position: usize, result: Bound<'_, PyAny>) -> PyResult<()> {
+        let py = result.py();
+        // A request that waited for a new connection may have reached another node than it claimed.
+        let is_reply = result.is_instance_of::<PyBytes>();
+        let state = match is_reply && !self.slots.lock().claim(position) {
+            true => State::Duplicate,
+            false => State::Ended(result.unbind()),
+        };
+        self.end(py, position, state)
+    }
+
+    /// Turn the attempt of `request` into one of this task, which counts as running at its replica.
+    ///
+    /// Returns `None` if there is no attempt, or it was taken over before.
+    fn take_over(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
+        let taken = self.slots.with(|slots| {
+            let slot = slots.slots.first_mut()?;
+            let state = replace(&mut slot.state, State::Open);
+            Some((slot.replica.clone_ref(py), state))
+        });
+        let engine = self.router.get().engine.bind(py);
+        let (replica, outcome) = match taken {
+            Some((_, State::Sent(token))) => return Engine::take_over(engine, token).map(Some),
+            Some((replica, State::Ended(reply))) => (replica, Ok(reply)),
+            Some((replica, State::Failed(error))) => {
+                (replica, Err(PyErr::from_value(error.into_bound(py))))
+            }
+            _ => return Ok(None),
+        };
+        let waiter = Waiter::ended(engine, outcome)?;
+        replica.get().count_running();
+        Ok(Some(waiter))
+    }
+
+    /// Return a waiter that completes when the call is decided, a request fails, or at `notify`.
+    fn wait(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
+        let engine = self.router.get().engine.bind(py);
+        let sleeper = engine.get().backend().light_sleeper(py)?;
+        let waiter = engine.get().with(py, |core| core.park(engine, sleeper))??;
+        self.slots.lock().caller = Some(waiter.get().token());
+        Ok(waiter)
+    }
+
+    /// Wake the caller.
+    fn notify(&self, py: Python<'_>) -> PyResult<()> {
+        let caller = self.slots.lock().caller.take();
+        (self.router.get().engine.get()).with(py, |core| core.wake(caller))
+    }
+
+    /// Stop counting the call as running. Any thread may do so, and no signal interrupts it.
+    fn leave(&self) {
+        if self.stage.swap(LEFT, Relaxed) == RUNNING {
+            self.router.get().callers.get().end();
+        }
+    }
+}
+
+impl Tally {
+    /// Records the outcome of a request that the engine has ended. `position` is as for `ask`.
+    pub(crate) fn complete(
+        slf: &Bound<'_, Tally>,
+        position: Option<usize>,
+        outcome: PyResult<Py<PyAny>>,
+    ) -> PyResult<()> {
+        let (py, own, index) = (slf.py(), slf.get(), position.unwrap_or(0));
+        let router = own.router.get();
+        let replica = own.replica(py, index);
+        replica.get().end();
+        let is_reply = outcome.is_ok();
+        let outcome = outcome.unwrap_or_else(|error| error.into_value(py).into_any());
+        let is_unsettled = match is_reply {
+            true => router.needs_verdict(&replica, own.subject.bind(py))?,
+            false => position.is_some(),
+        };
+        if is_unsettled {
+            router.leave_unsettled(slf, index, Some(outcome.clone_ref(py)))?;
+        }
+        let state = match (position, is_reply) {
+            (Some(_), true) => return own.put(index, outcome.into_bound(py)),
+            (Some(_), false) => State::Open,
+            (None, true) => State::Ended(outcome),
+            (None, false) => State::Failed(outcome),
+        };
+        own.slots.lock().slots[index].state = state;
+        own.notify(py)
+    }
+
+    fn replica<'py>(&self, py: Python<'py>, position: usize) -> Replica<'py> {
+        self.slots.lock().slots[position].replica.bind(py).clone()
+    }
+
+    fn prepare(&self, py: Python<'_>) -> PyResult<Option<Vec<u8>>> {
+        let metadata = self.metadata.as_ref().map(|metadata| metadata.bind(py));
+        (self.router.get()).prepare(self.subject.to_str(py)?, self.payload.bind(py), metadata)
+    }
+
+    fn begin(&self) {
+        if (self.stage.compare_exchange(NEW, RUNNING, Relaxed, Relaxed)).is_ok() {
+            self.router.get().callers.get().count_running();
+        }
+    }
+
+    /// Gives each replica a slot, and returns the encoded metadata; `None` if the call cannot begin.
+    fn begin_broadcast(&self, py: Python<'_>) -> PyResult<Option<Vec<u8>>> {
+        let router = self.router.get();
+        if !router.is_ready(py)? {
+            return Ok(None);
+        }
+        let Some(block) = self.prepare(py)? else {
+            return Ok(None);
+        };
+        for (_, replica) in router.replicas.bind(py) {
+            let replica = replica.cast_into::<CallCounts>()?.unbind();
+            self.slots.lock().add(replica, None);
+        }
+        self.begin();
+        Ok(Some(block))
+    }
+
+    /// Returns a position's replica and connection; `None` if it has none, or is a duplicate.
+    fn claim_connection<'py>(
+        &self,
+        py: Python<'py>,
+        position: usize,
+    ) -> PyResult<Option<(Replica<'py>, Bound<'py, PeerHandle>)>> {
+        let replica = self.replica(py, position);
+        let Some(peer) = router::connection(&replica)? else {
+            return Ok(None);
+        };
+        let is_first = self.claim(py, position, peer.clone().unbind())?;
+        Ok(is_first.then_some((replica, peer)))
+    }
+
+    /// Sends the request, and returns its token; `None` if the engine refuses it. Only the requests
+    /// of a broadcast have a `position`.
+    fn ask(
+        slf: &Bound<'_, Tally>,
+        position: Option<usize>,
+        replica: &Replica<'_>,
+        peer: &PeerHandle,
+        seconds: Option<f64>,
+        block: &[u8],
+    ) -> PyResult<Option<u64>> {
+        let (py, own, mut held) = (slf.py(), slf.get(), None);
+        let subject = own.subject.to_str(py)?;
+        let body = convert::deferred_body(own.payload.bind(py), &mut held)?;
+        let timeout = seconds.and_then(convert::timeout);
+        let token = peer.engine.get().with(py, |core| {
+            let token = core.waiters.next_token();
+            let sent = (core.engine).request(peer.peer(), subject, body, timeout, block, token);
+            Some(core.waiters.insert(Entry::Tallied {
+                call: sent.ok()?,
+                tally: slf.clone().into_any().unbind(),
+                position,
+            }))
+        })?;
+        Ok(token.inspect(|_| replica.get().begin()))
+    }
+
+    /// Sets the final state of a broadcast's position, unless it has ended.
+    fn end(&self, py: Python<'_>, position: usize, state: State) -> PyResult<()> {
+        if self.slots.lock().has_ended(position) {
+            return Ok(());
+        }
+        let is_reply =
+            matches!(&state, State::Ended(result) if result.bind(py).is_instance_of::<PyBytes>());
+        let (_former, is_due, is_complete) = self.slots.with(|slots| {
+            slots.replies += usize::from(is_reply);
+            let former = slots.end(position, state);
+            let is_due = slots.caller.is_some() && slots.is_decided(self.quorum);
+            (former, is_due, slots.outlasts_caller && slots.is_complete())
+        });
+        if is_complete {
+            self.router.get().end_broadcast(py)?;
+        }
+        if is_due { self.notify(py) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,97 @@
+"""A quorum counts different nodes, and is never missed in silence."""
+
+import pickle
+
+import pytest
+
+import ztransport as zt
+from tests.support.backends import TrioBackend, every_backend, open_node
+from tests.support.replicas import named, replicas
+from tests.support.waiting import until
+from ztransport._group.replica import Target
+
+TRIO = TrioBackend()
+
+
+def refuse(_):
+    raise zt.Overloaded("the disk is full")
+
+
+def alias(node):
+    return node.address.replace("127.0.0.1", "localhost")
+
+
+@every_backend
+@pytest.mark.parametrize("quorum", [None, 1, 2])
+async def test_a_broadcast_returns_if_it_has_its_quorum_or_needs_none(backend, quorum):
+    async with replicas(backend) as (group, a, _, _):
+        a.handle("who", refuse)
+        results = await group.request_all("who", b"", quorum=quorum)
+        assert sum(isinstance(each, bytes) for each in results.values()) >= (quorum or 2)
+
+
+@every_backend
+async def test_a_missed_quorum_raises_with_all_results_and_is_not_retry_safe(backend):
+    async with replicas(backend) as (group, a, b, c):
+        a.handle("who", refuse)
+        with pytest.raises(zt.QuorumMissed, match="2 of the 3 .* disk is full") as raised:
+            await group.request_all("who", b"", quorum=3)
+    for missed in (raised.value, pickle.loads(pickle.dumps(raised.value))):
+        assert not missed.retry_safe
+        assert missed.results.pop(a.address).retry_safe
+        assert missed.results == {b.address: b"b", c.address: b"c"}
+
+
+async def test_a_quorum_above_the_size_of_the_group_is_missed():
+    async with replicas(TRIO, "ab") as (group, *_):
+        with pytest.raises(zt.QuorumMissed, match="too few different nodes: 2"):
+            await group.request_all("who", b"", quorum=3)
+
+
+@every_backend
+async def test_a_node_under_two_addresses_is_called_and_counted_once(backend):
+    calls = []
+    async with (
+        open_node(backend) as node,
+        open_node(backend, None) as client,
+        zt.open_group(client, [node.address, alias(node)]) as group,
+    ):
+        node.handle("put", lambda message: calls.append(message.payload))
+        await until(lambda: len(group.peers) == 2)
+        assert await group.send_all("put", b"sent") == {node.address: None}
+        assert await group.request_all("put", b"asked") == {node.address: b""}
+        with pytest.raises(zt.QuorumMissed) as raised:
+            await group.request_all("put", b"missed", quorum=2)
+        assert raised.value.results == {node.address: b""}
+        await group.peers[alias(node)].request("put", b"last")
+    assert calls == [b"sent", b"asked", b"missed", b"last"]
+
+
+async def test_a_second_address_that_connects_during_a_broadcast_is_not_called():
+    async with replicas(TRIO, "a") as (group, node):
+        group._pool.update({each: Target(each) for each in (node.address, alias(node))})
+        assert await group.request_all("who", b"") == {node.address: b"a"}
+        assert group.statistics()[alias(node)].calls == 0
+
+
+async def test_w_100_replicas_that_share_a_node_id_count_separately():
+    async with (
+        open_node(TRIO, node_id="store") as one,
+        open_node(TRIO, node_id="store") as other,
+        zt.open_group(one, [named(one).address, named(other).address]) as group,
+    ):
+        results = await group.request_all("who", b"", quorum=2)
+        assert results == {one.address: b"store", other.address: b"store"}
+
+
+@every_backend
+async def test_a_request_that_fails_after_the_quorum_counts_against_its_peer(backend):
+    async with replicas(backend, "ab") as (group, _, late):
+        replies = []
+        late.handle("who", lambda message: replies.append(message.defer()))
+        await group.request_all("who", b"", quorum=1)
+        await until(lambda: replies)
+        assert group.statistics()[late.address].calls_in_flight == 1
+        replies.pop().fault(zt.Overloaded("the disk is full"))
+        await until(lambda: group.statistics()[late.address].errors)
+        assert group.statistics()[late.address].calls_in_flight == 0
