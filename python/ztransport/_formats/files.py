@@ -14,7 +14,7 @@ from ztransport._errors import ConfigurationError, redacted
 
 if TYPE_CHECKING:
     import json
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
 AnyPath: TypeAlias = "str | os.PathLike[str]"
 
@@ -139,7 +139,12 @@ def _json_mistake(error: json.JSONDecodeError) -> str:
     return f"line {error.lineno}, column {error.colno}: {cause}"
 
 
-def read_toml(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> dict[str, Any]:
+def read_toml(
+    path: AnyPath,
+    remedy: str,
+    bytes_max: int = SETTINGS_BYTES_MAX,
+    parse_float: Callable[[str], Any] = float,
+) -> dict[str, Any]:
     """Read a TOML file."""
     import tomllib
 
@@ -148,7 +153,7 @@ def read_toml(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -
     if _DEEP_KEY.search(text):
         raise too_deep(path)
     try:
-        document = tomllib.loads(text)
+        document = tomllib.loads(text, parse_float=parse_float)
     except RecursionError:
         raise too_deep(path) from None
     except ValueError as error:

@@ -18,6 +18,7 @@ from ztransport._backends import safe_mode
 from ztransport._checks import as_text
 from ztransport._errors import ConfigurationError, redacted
 from ztransport._formats.files import check_path, read_text, read_toml
+from ztransport._formats.quantities import toml_float
 from ztransport.cli import _values
 from ztransport.security import is_pem
 from ztransport.zeebe_settings import FALSEHOODS
@@ -242,7 +243,8 @@ class Settings:
 
     def _from_file(self, file: str) -> dict[str, Any]:
         found: dict[str, Any] = {}
-        for key, value in _keys_of(read_toml(file, "it should hold settings in TOML")):
+        document = read_toml(file, "it should hold settings in TOML", parse_float=toml_float)
+        for key, value in _keys_of(document):
             setting = self._by_key.get(key.replace("-", "_"))
             if setting is None or setting.name == "config":
                 hint = self._hint(key, value)
