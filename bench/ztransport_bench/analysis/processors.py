@@ -23,6 +23,23 @@ def differ(first: Record, second: Record) -> bool:
     return any(first_facts[name] != second_facts[name] for name in shared_names)
 
 
+def hides_interrupt_time(environment: Record) -> bool:
+    """Whether an environment's kernel is known to leave interrupts out of CPU time."""
+    return bool(environment.get("machine", {}).get("hides_interrupt_time"))
+
+
+def clocks_differ(first: Record, second: Record) -> bool:
+    """Whether only one environment's CPU time leaves out interrupts.
+
+    A record that lacks the fact is taken to agree with the other if both name the same kernel.
+    """
+    environments = first, second
+    are_known = all("hides_interrupt_time" in each.get("machine", {}) for each in environments)
+    if not are_known and first.get("kernel") == second.get("kernel"):
+        return False
+    return hides_interrupt_time(first) != hides_interrupt_time(second)
+
+
 def _facts(environment: Record) -> Record:
     """Collect the recorded facts that identify an environment's processor."""
     machine = environment.get("machine", {})
