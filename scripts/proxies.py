@@ -1,7 +1,7 @@
 """Unpack nginx and HAProxy under target/proxies if the system lacks them. It needs no root.
 
-The builds are Debian's, by apt, or else conda-forge's nginx, by micromamba. If neither is
-available, that is no error: the benchmark then uses its built-in relay, and notes that.
+The builds are Debian's, by apt. If they are not available, that is no error: the benchmark then
+uses its built-in relay, and notes that.
 `make bench` runs this beside the compiler, so nothing that it imports may import ztransport.
 """
 
@@ -17,7 +17,6 @@ from ztransport_bench import BenchError, proxies
 from ztransport_bench.proxies.model import UNPACKED
 
 DEBIAN = {"nginx": ("nginx", "libnginx-mod-stream"), "haproxy": ("haproxy",)}
-CONDA_S_MAX = 120
 LAUNCHER = '#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {program} "$@"\n'
 
 
@@ -34,9 +33,9 @@ def is_installed(name: str) -> bool:
         return False
 
 
-def run(*command: str | Path, timeout: float | None = None) -> None:
+def run(*command: str | Path) -> None:
     """Run a step quietly. Raises OSError or SubprocessError."""
-    subprocess.run(command, check=True, capture_output=True, timeout=timeout)
+    subprocess.run(command, check=True, capture_output=True)
 
 
 def from_debian(names: list[str]) -> None:
@@ -45,16 +44,6 @@ def from_debian(names: list[str]) -> None:
     run(Path(__file__).with_name("unpack_debian.sh"), UNPACKED, *packages)
     for name in names:
         link(name, UNPACKED / "usr/sbin" / name)
-
-
-def from_conda_forge(names: list[str]) -> None:
-    """Install nginx; conda-forge has no HAProxy."""
-    if "nginx" in names:
-        prefix = UNPACKED / "conda"
-        shutil.rmtree(prefix, ignore_errors=True)  # what an interrupted attempt has left
-        options = "--yes", "--channel", "conda-forge", "--prefix", prefix
-        run("micromamba", "create", *options, "nginx", timeout=CONDA_S_MAX)
-        link("nginx", next(prefix.glob("sbin/nginx"), prefix / "bin/nginx"))
 
 
 def link(name: str, program: Path) -> None:
@@ -70,21 +59,20 @@ def link(name: str, program: Path) -> None:
 
 
 def main() -> None:
-    """Try each source for what is still missing."""
-    for source, tool, name in (
-        (from_debian, "apt-get", "Debian"),
-        (from_conda_forge, "micromamba", "conda-forge"),
-    ):
-        if (names := missing()) and shutil.which(tool):
-            print(f"Unpacking {' and '.join(names)} from {name} into target/proxies", flush=True)
-            try:
-                (UNPACKED / "bin").mkdir(parents=True, exist_ok=True)
-                source(names)
-            except (OSError, subprocess.SubprocessError) as error:
-                lines = (
-                    (getattr(error, "stderr", None) or b"").decode(errors="replace").splitlines()
-                )
-                print(f"That failed: {lines[-1] if lines else error}")
+    """Unpack what is missing, and say if that has given nothing usable."""
+    names = missing()
+    if not (names and shutil.which("apt-get")):
+        return
+    print(f"Unpacking {' and '.join(names)} from Debian into target/proxies", flush=True)
+    try:
+        (UNPACKED / "bin").mkdir(parents=True, exist_ok=True)
+        from_debian(names)
+    except (OSError, subprocess.SubprocessError) as error:
+        lines = (getattr(error, "stderr", None) or b"").decode(errors="replace").splitlines()
+        print(f"That failed: {lines[-1] if lines else error}")
+    else:
+        if unusable := missing():
+            print(f"That gave no usable {' or '.join(unusable)}: see ztransport bench doctor")
 
 
 if __name__ == "__main__":
