@@ -96,9 +96,10 @@ def test_a_files_name_outranks_its_length():
     assert not compared(before, after).regressions
 
 
-def test_a_size_that_one_run_lacks_is_named_and_fails_nothing():
+def test_a_size_that_one_run_lacks_is_named_and_prevents_a_pass():
     found = compared([SMALL, {"size": 900, "file": "a"}], [SMALL, {"size": 1_024, "file": "b"}])
     assert (found.regressions, found.faults) == ([], [])
+    assert found.result == "inconclusive"
     assert "Not judged: a (900 B), which only A has. Not judged: b (1 KiB), which" in found.verdict
 
 

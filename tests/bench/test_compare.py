@@ -141,6 +141,7 @@ def test_a_loss_that_another_concurrency_can_explain_is_no_regression(
     found = compare.of(*runs)
     assert len(found.regressions) == regressions
     assert regressions or "different concurrencies" in found.verdict
+    assert found.result == ("failed" if regressions else "inconclusive")
 
 
 def test_a_slower_build_of_the_library_is_a_regression_and_not_attributed_to_machine_drift():
@@ -171,9 +172,11 @@ BROKEN = {"count": 0, "valid": False, "reasons": ["errors: ConnectionLost 1"]}
 def test_compare_fails_if_a_variant_is_missing_or_broken_in_the_new_run(record, change, fault):
     before = open_run(record)
     windows = (change(one) if one["variant"] == "tls" else one for one in before.windows)
-    found = compare.of(before, replace(before, windows=list(filter(None, windows)))).faults
-    assert found
-    assert all(one.startswith(f"TLS in the process {fault}") for one in found)
+    found = compare.of(before, replace(before, windows=list(filter(None, windows))))
+    assert found.faults
+    assert all(one.startswith(f"TLS in the process {fault}") for one in found.faults)
+    is_unmeasured = fault.startswith(("is missing", "has too few"))
+    assert found.result == ("inconclusive" if is_unmeasured else "failed")
 
 
 def test_compare_fails_on_unfinished_messages_unless_the_variant_was_overloaded_before(record):
@@ -223,6 +226,40 @@ def test_compare_fails_if_the_new_run_has_no_windows(record):
 def test_compare_exits_with_3_if_a_variant_is_missing(record, tmp_path):
     done = bench("compare", record, swept(tmp_path / "run", {"plain": 4.0}))
     assert (done.returncode, "B fails" in done.stdout) == (3, True)
+
+
+@pytest.mark.parametrize("gate", ["--threshold=10", "--metric=cpu"])
+@pytest.mark.parametrize(
+    "facts",
+    [{}, {"blocks": 1}, {"environment": {"cpu_model": "another"}, "blocks": 1}],
+    ids=["the same record", "one block", "another machine"],
+)
+def test_only_a_gate_exits_with_3_if_it_cannot_tell(tmp_path, facts, gate):
+    a = swept(tmp_path / "a", blocks=facts.get("blocks", 6))
+    b = swept(tmp_path / "b", begun_at="2026-11-23T10:00:00Z", **facts) if facts else a
+    done = bench("compare", a, b, gate)
+    assert (bench("compare", a, b).returncode, done.returncode) == (0, 3)
+    assert "No regression" not in done.stdout
+
+
+def test_a_gate_without_a_figure_in_common_exits_with_3(record, tmp_path):
+    other = write_run(tmp_path / "run", blocks=1, workloads=WORKLOADS[:1])
+    codes = [bench("compare", record, other, *gate).returncode for gate in ([], ["--threshold=5"])]
+    assert codes == [2, 3]
+
+
+def test_a_gate_passes_only_what_its_intervals_rule_out():
+    unfinished, hiding = run_of(seed=1), at_a_rate(1.1, cost=0.7)
+    unfinished.manifest["complete"] = False
+    hiding.manifest["environment"] |= {"machine": {"hides_interrupt_time": True}, "kernel": "el9"}
+    assert compare.of(run_of(), run_of(seed=1), 10).result == "passed"
+    assert compare.of(run_of(), run_of(seed=1), 0.1).result == "inconclusive"
+    assert compare.of(run_of(), unfinished, 10).result == "inconclusive"
+    for runs in (at_a_rate(), hiding), (hiding, at_a_rate()):
+        found = compare.of(*runs, 10, ["cpu"])
+        assert found.result == "inconclusive"
+        assert "only one kernel counts interrupts" in found.verdict
+        assert not compare.of(*runs).is_gated
 
 
 def test_p99_is_compared_from_merged_windows_if_no_single_window_has_enough_samples(record):
@@ -328,13 +365,12 @@ def test_figures_at_a_rate_are_corrected_by_the_echo_at_that_rate(metric, speeds
         assert (len(found.regressions), found.doubts) == (regressions, [])
 
 
-@pytest.mark.parametrize(("open_speed", "cost", "regressions"), [(0.55, 1, 0), (0.9, 1.43, 1)])
-def test_without_that_echo_a_rise_on_a_slower_machine_needs_the_closed_loop_to_confirm_it(
-    open_speed, cost, regressions
-):
+@pytest.mark.parametrize(("open_speed", "cost"), [(0.55, 1), (0.9, 1.43)])
+def test_without_that_echo_the_ratio_is_the_measured_one_and_says_so(open_speed, cost):
     found = compare.of(at_a_rate(has_echo=False), at_a_rate(0.55, open_speed, cost), 10, ["cpu"])
-    assert (len(found.regressions), found.faults) == (regressions, [])
-    assert "cannot tell" in found.verdict
+    (change,) = found.regressions
+    assert change.ratio.median == pytest.approx(cost / open_speed, rel=0.03)
+    assert "REGRESSION, uncorrected" in str(found)
 
 
 def test_a_single_window_of_the_echo_corrects_nothing():
