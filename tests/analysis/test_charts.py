@@ -6,6 +6,7 @@ import re
 import matplotlib as mpl
 import matplotlib.style
 import pytest
+from matplotlib.text import Text
 
 from tests.support.bench_choices import CPU_US, MESH, NGINX, RATE, run_of, summary_of
 from tests.support.bench_runs import WORKLOADS, swept, window
@@ -120,3 +121,15 @@ def test_the_leading_chart_comes_before_the_released_ones_and_is_transparent():
     figures = drawings.by_caption(run, statistics.summarise(run))
     assert [*figures][:3] == [lead_chart.CAPTION, "Cost at the stated rate", "Throughput"]
     assert figures[lead_chart.CAPTION].get_facecolor()[3] == 0
+
+
+def test_a_certain_cost_has_no_label_that_reaches_zero():
+    run = run_of()
+    for one in run.windows:
+        if one["variant"] == MESH and one["rate_asked"]:
+            one["cpu_us"]["broker"] = (110, 120, 160, 160, 800, 850)[one["block"]]
+    figures = drawings.by_caption(run, statistics.summarise(run)).values()
+    labels = [text.get_text() for figure in figures for text in figure.findobj(Text)]
+    assert any(re.fullmatch(r"\+[\d.]+ to \+[\d,]+", label) for label in labels)
+    for value, reach in re.findall(r"\+([1-9][\d.]*) ±([\d.]+)", " ".join(labels)):
+        assert float(reach) < float(value)

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from tests.support.bench_choices import CPU_US, ECHO, GATEWAY, MESH, NGINX, OTHERS, run_of
+from tests.support.bench_runs import encoded
 from tests.support.tree import ROOT
 from ztransport_bench import load, results
 from ztransport_bench.analysis import statistics
@@ -18,9 +19,10 @@ CSV_COLUMNS = {
     statistics.THROUGHPUT: "messages_per_second",
     statistics.P50: "p50_us",
     statistics.P90: "p90_us",
-    statistics.P99: "p99_us",
+    statistics.P99: "overall_p99_us",
     statistics.SERVER_CPU: "server_cpu_us_per_message",
 }
+DASH = "\N{EN DASH}"
 DISTURBED = {"valid": False, "reasons": ["load: other programs took 45 % of the cores"]}
 
 
@@ -64,7 +66,7 @@ def scattered(even, odd):
 
 def test_each_variant_has_its_throughput_latency_and_cpu_time():
     text = text_of(default_run())
-    assert row_of(text, "plaintext") == ["10,000", "1.00 ms", "1.00 ms", "100 µs"]
+    assert row_of(text, "plaintext") == ["10,000", "1.00 ms", f"1.0{DASH}1.1 ms", "100 µs"]
     assert row_of(text, "TLS in the processes")[::3] == ["8,000", "125 µs"]
     assert row_of(text, "nginx mesh")[::3] == ["3,570", "280 µs"]
     assert "It adds 25 % ±2 to the servers' CPU time, and the mesh 180 % ±4." in text
@@ -95,6 +97,66 @@ def test_mutual_tls_has_a_row_only_if_it_differs_from_tls():
     text = text_of(default_run(costs=CPU_US | {"mtls": 160}))
     assert row_of(text, "mutual TLS")[-1] == "160 µs"
     assert "Mutual TLS is" not in flat(text)
+
+
+def with_slow_requests(ms):
+    """Make 3 % of a window's requests slow, more so in each block."""
+
+    def change(window):
+        times = encoded([10**6] * 194 + [round(ms * 10**6 * (1 + window["block"] / 10))] * 6)
+        return {"histograms": window["histograms"] | {"response": times, "service": times}}
+
+    return change
+
+
+@pytest.mark.parametrize(
+    ("variant", "name"),
+    [("plain", "plaintext"), ("mtls", "mutual TLS"), (MESH, "nginx mesh"), (NGINX, "TLS at nginx")],
+)
+@pytest.mark.parametrize("ms", [20, 2_000])
+def test_each_variants_p99_is_an_interval_that_changes_no_advice(variant, name, ms):
+    run = default_run((ECHO, "open", variant, with_slow_requests(ms)))
+    found = answer.of(statistics.summarise(run))
+    low, high = row_of(str(found), name)[2].removesuffix(" ms").replace(",", "").split(DASH)
+    assert ms <= float(low) < float(high) <= 1.6 * ms
+    assert found.recommendation == answer.of(statistics.summarise(default_run())).recommendation
+    assert len(str(found).splitlines()) <= 25
+    assert max(map(len, str(found).splitlines())) <= 80
+
+
+def test_too_few_messages_for_a_p99_give_a_p90():
+    run = default_run()
+    run.windows[:] = [window for window in run.windows if window["block"] < 2]
+    assert ("p90" in text_of(run), "p99" in text_of(run)) == (True, False)
+
+
+def with_workload(run, name):
+    """Give a default run another workload, with the windows of its replicated one."""
+    run.windows.extend(
+        [one | {"workload": name} for one in run.windows if one["workload"] == REPLICATED]
+    )
+    run.manifest["scenario"]["workloads"].append(name)
+    return [one for one in run.windows if (one["workload"], one["variant"]) == (name, "tls")]
+
+
+def test_losses_that_rule_a_variant_out_are_counted_in_any_workload():
+    run = default_run()
+    for window in with_workload(run, "connect-128"):
+        window["errors"] = {} if window["rate_asked"] else {"Unanswered": 7}
+    text = flat(text_of(run))
+    assert "(messages failed)" in text
+    assert re.search(r"Unfinished at 64 in flight for [^:]*: 42 ", text)
+    assert "No request failed" not in text
+
+
+@pytest.mark.parametrize("is_disturbed", [False, True])
+def test_advice_from_disturbed_windows_is_called_rough(is_disturbed):
+    run = default_run()
+    for window in with_workload(run, "cluster-publish"):
+        window.update(slower(4)(window), **DISTURBED if is_disturbed else {})
+    text = flat(text_of(run))
+    assert "With publishing, the mesh beats TLS" in text
+    assert ("Rough" in text) == is_disturbed
 
 
 def test_an_overloaded_variant_has_that_word_in_place_of_its_latency():
@@ -187,7 +249,13 @@ def test_no_cell_of_a_stored_record_contradicts_the_csv_file_or_the_advice(path)
     ):
         for costs in scene.costs:
             cell = cells.cell_of(scene, costs.variant, metric)
-            if cell.figure:
+            if cell.interval:
+                unit = cells.unit_of([cell], metric)
+                bounds = cells.text(cell, unit).split()[0].replace(",", "").split(DASH)
+                low, high = (float(bound) * (1e3 if unit == "ms" else 1) for bound in bounds)
+                stored = rows[scene.workload, scene.rate, costs.variant][CSV_COLUMNS[metric]]
+                assert low <= stored <= high
+            elif cell.figure:
                 unit = cells.unit_of([cell], metric)
                 shown = float(cells.text(cell, unit).split()[0].replace(",", ""))
                 stored = rows[scene.workload, scene.rate, costs.variant][CSV_COLUMNS[metric]]

@@ -8,12 +8,14 @@ the CSV file. Noise can put that figure ahead of plaintext's, which a reader wou
 - One that is ahead of plaintext, but not significantly, is left out: the mark stands alone.
 - With too few samples for a verdict, a figure stands unmarked, unless it is ahead of plaintext.
 - An overloaded variant, or a saturated one in a comparison, shows that word.
+- A p99 is its interval, and is compared with nothing: a few stalls decide it.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from decimal import ROUND_CEILING, ROUND_FLOOR, Context
 from typing import NamedTuple
 
 from ztransport_bench.analysis import intervals, terms
@@ -44,6 +46,8 @@ class Cell(NamedTuple):
     """For a marked result, the most that it may cost as a share; infinite if that is unknown."""
     metric: str = ""
     """For a marked result, what it measures."""
+    interval: tuple[float, float] | None = None
+    """The bounds that are shown in place of the figure."""
 
     @property
     def is_marked(self) -> bool:
@@ -60,8 +64,10 @@ def cell_of(scene: Scene, variant: str, metric: str) -> Cell:
     figure = figure_of(scene.of(variant), metric)
     if state == terms.NOT_MEASURED or not figure:
         return Cell(word=words.UNKNOWN)
+    if metric == st.P99:
+        return Cell(figure, interval=p99_interval(scene.of(variant)))
     baseline = figure_of(scene.of(scene.baseline), metric)
-    if variant in (scene.baseline, *TWINS) or metric == st.P99:
+    if variant in (scene.baseline, *TWINS):
         return Cell(figure)
     if not baseline or scene.obstacle(scene.baseline):
         return Cell(figure)
@@ -93,9 +99,20 @@ def figure_of(costs: Costs | None, metric: str) -> float | None:
     return estimate.median if estimate else None
 
 
+def p99_interval(costs: Costs | None) -> tuple[float, float] | None:
+    """Return the bounds of a variant's p99; None if too few samples support them."""
+    p99_us = costs._judged_p99_us if costs else None
+    return (p99_us.low, p99_us.high) if p99_us and _is_reliable(p99_us) else None
+
+
 def has_enough_samples(comparison: Comparison) -> bool:
-    """Whether noise can be told from a difference. A provisional result counts its rounds."""
-    return comparison.ratio.has_verdict or comparison.ratio.generations >= intervals.BLOCKS_MIN
+    """Whether noise can be told from a difference."""
+    return _is_reliable(comparison.ratio)
+
+
+def _is_reliable(estimate: intervals.Estimate) -> bool:
+    """Whether an interval rests on enough blocks. A provisional result counts its rounds."""
+    return estimate.has_verdict or estimate.generations >= intervals.BLOCKS_MIN
 
 
 def is_significant(comparison: Comparison) -> bool:
@@ -115,17 +132,29 @@ def unit_of(cells: Iterable[Cell], metric: str) -> str:
     """Choose one unit for cells that are read together, so that their digits compare."""
     if metric == st.THROUGHPUT:
         return ""
+    cells = list(cells)
+    if any(cell.interval for cell in cells):  # Two bounds in µs would not fit the table.
+        return "ms" if any(cell.interval and cell.interval[1] > 990 for cell in cells) else "µs"
     smallest_us = min((cell.figure for cell in cells if cell.figure), default=0)
     return "ms" if smallest_us >= 1_000 else "µs"
 
 
 def text(cell: Cell, unit: str) -> str:
-    """Format a cell: "43,300", "340 µs ~", "~" or a word."""
+    """Format a cell: "43,300", "340 µs ~", "~", an interval or a word."""
     if cell.figure is None:
         return cell.word or MARK
-    value = cell.figure / 1_000 if unit == "ms" else cell.figure
-    figure = f"{_round(value)} {unit}".rstrip()
+    scale = 1_000 if unit == "ms" else 1
+    if cell.interval:
+        low, high = (bound / scale for bound in cell.interval)
+        return f"{_bound(low, ROUND_FLOOR)}\N{EN DASH}{_bound(high, ROUND_CEILING)} {unit}"
+    figure = f"{_round(cell.figure / scale)} {unit}".rstrip()
     return f"{figure} {MARK}" if cell.is_marked else figure
+
+
+def _bound(value: float, rounding: str) -> str:
+    """Round an interval's end outwards, to two digits, or to one below 1."""
+    context = Context(prec=2 if value >= 1 else 1, rounding=rounding)
+    return f"{context.create_decimal(f'{value:.6g}'):,f}"
 
 
 def _round(value: float) -> str:
@@ -136,6 +165,13 @@ def _round(value: float) -> str:
 
 
 def legend(cells: Iterable[Cell], baseline: str) -> str:
+    """Explain the mark and the intervals; empty if no cell has either."""
+    cells = list(cells)
+    interval = "The p99 is a 95 % interval." if any(cell.interval for cell in cells) else ""
+    return f"{_describe_mark(cells, baseline)} {interval}".strip()
+
+
+def _describe_mark(cells: Iterable[Cell], baseline: str) -> str:
     """Explain the mark, and how much it may hide; empty if no cell has it."""
     marked = [cell for cell in cells if cell.is_marked]
     if not marked:

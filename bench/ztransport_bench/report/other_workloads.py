@@ -20,14 +20,14 @@ from ztransport_bench.analysis.sweep import (
 )
 from ztransport_bench.report import cells, cpu_costs, recommendation_text, words
 
-_PHRASES = {
+PHRASES = {
     CLUSTER_DEEP: "with 1,024 in flight",
     CLUSTER_JSON: "with a JSON handler",
     CLUSTER_PUBLISH: "with publishing",
     CLUSTER_REPLICATED: "with 3 brokers",
     CLUSTER_LARGE: "with 64 KiB messages",
 }
-ALWAYS_NAMED = (CLUSTER_REPLICATED, CLUSTER_LARGE)
+_ALWAYS_NAMED = (CLUSTER_REPLICATED, CLUSTER_LARGE)
 """The other workloads are named only if another variant wins in them."""
 
 
@@ -46,7 +46,7 @@ def sentences(summary: Summary, decision: Decision) -> list[str]:
     chosen = _chosen_variants(advised, decision.first_hop)
     won_phrases = []
     doubts = []
-    for workload, phrase in _PHRASES.items():
+    for workload, phrase in PHRASES.items():
         scenes = [scene for scene in summary.scenes if scene.workload == workload]
         outcomes = []
         for variant in chosen:
@@ -55,7 +55,7 @@ def sentences(summary: Summary, decision: Decision) -> list[str]:
         defeats = [outcome.defeat for outcome in outcomes if outcome.defeat]
         if defeats:
             doubts.append(f"{words.capitalised(phrase)}, {words.listed(defeats)}.")
-        elif workload in ALWAYS_NAMED and outcomes:
+        elif workload in _ALWAYS_NAMED and outcomes:
             if all(outcome.wins for outcome in outcomes):
                 won_phrases.append(phrase)
             else:
@@ -68,7 +68,7 @@ def sentences(summary: Summary, decision: Decision) -> list[str]:
     texts += doubts
     if advised:
         # If the text so far ends with large messages, the next sentence can say "at that size".
-        follows_large = not doubts and _PHRASES[CLUSTER_LARGE] in won_phrases
+        follows_large = not doubts and PHRASES[CLUSTER_LARGE] in won_phrases
         texts += _dearest(summary, sweep, advised[0], follows_large=follows_large)
     return texts
 
@@ -127,14 +127,14 @@ def _is_sound(scene: Scene, variant: str) -> bool:
 def _dearest(summary: Summary, sweep: Sweep, chosen: str, *, follows_large: bool) -> Iterator[str]:
     """Name the workload in which the choice loses the most throughput, unless the table has it."""
     closed = [scene for scene in summary.scenes if scene.load == "closed"]
-    closed = [scene for scene in closed if scene.workload in (sweep.workload, *_PHRASES)]
+    closed = [scene for scene in closed if scene.workload in (sweep.workload, *PHRASES)]
     scene = max(closed, key=lambda scene: _throughput_loss(scene, chosen), default=None)
     if scene is None or scene.workload in (sweep.workload, CLUSTER_DEEP):
         return
     loss = _throughput_loss(scene, chosen)
     if not loss:
         return
-    opening = words.capitalised(_PHRASES[scene.workload])
+    opening = words.capitalised(PHRASES[scene.workload])
     if follows_large and scene.workload == CLUSTER_LARGE:
         opening = "But at that size"
     name = cpu_costs.name(sweep, chosen)

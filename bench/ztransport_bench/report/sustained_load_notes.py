@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from ztransport_bench.analysis import terms
 from ztransport_bench.analysis.decision import Evidence
-from ztransport_bench.analysis.statistics import Costs
 from ztransport_bench.analysis.sweep import Sweep
 from ztransport_bench.analysis.tails import Tail
 from ztransport_bench.analysis.validity import SATURATED_SHARE
-from ztransport_bench.plan.variants import PLAIN, TWINS
 from ztransport_bench.report import words
 
 CUT = "Send a folder of files, which may repeat, or lower the rate."
@@ -97,10 +95,8 @@ def caveat(evidence: Evidence, variant: str) -> Iterator[str]:
 
 
 def tail_notes(sweep: Sweep) -> Iterator[str]:
-    """Say what the table's short windows show of the p99, and that they can hide pauses."""
+    """State the sustained p99s, since the table's short windows can hide pauses."""
     rows = sweep.stated.costs if sweep.stated else []
-    if len(rows) > 1 and not sweep.has_targets:
-        yield from _highest_p99(rows)
     figures = []
     for costs in rows:
         if costs.unbroken:
@@ -108,19 +104,3 @@ def tail_notes(sweep: Sweep) -> Iterator[str]:
             figures.append(f"{p99} with {words.way(costs.variant)}")
     if figures:
         yield f"These short windows can hide pauses. Sustained p99: {'; '.join(figures)}."
-
-
-def _highest_p99(rows: Sequence[Costs]) -> Iterator[str]:
-    """Short windows cannot rank p99s, but one far above the others shows a variant that pauses."""
-    p99s_us = {}
-    for costs in rows:
-        if costs._judged_p99_us and costs.state != terms.OVERLOADED:
-            p99s_us[costs.variant] = costs._judged_p99_us.median
-    if not p99s_us:
-        return
-    slowest = max(p99s_us, key=lambda variant: p99s_us[variant])
-    text = f"The highest p99 was {words.duration(p99s_us[slowest])}"
-    stands_out = p99s_us[slowest] > words.RANGE_FACTOR * min(p99s_us.values())
-    if stands_out and slowest not in (PLAIN, *TWINS):
-        text += f", with {words.way(slowest)}"
-    yield f"{text}."

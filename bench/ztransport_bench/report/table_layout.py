@@ -11,21 +11,19 @@ from ztransport_bench.report.words import Grid
 
 
 def terminal_lines(grid: Grid) -> list[str]:
-    """Format a table. If space is short, its gaps narrow, and at last it loses its p90."""
+    """Format a table. If space is short, its gaps narrow."""
     grid = Grid(grid.headers, _with_marks_apart(grid.rows))
     if grid.headers[0] or not words.spans(
         grid
     ):  # A table with a title has rows of loads, whose names may be long.
         return words.aligned(grid)
-    narrow = _without_p90(grid)
     # The first figures' headings may reach over the names, which have none.
     overhang = max(0, len(grid.headers[1]) - _cell_width(grid.rows, 1))
-    attempts = (grid, 3, overhang), (grid, 3, 0), (grid, 2, 0), (narrow, 3, 0), (narrow, 2, 0)
-    for candidate, gap, margin in attempts:
-        lines = _grouped_lines(candidate, gap, margin)
+    for gap, margin in (3, overhang), (3, 0), (2, 0), (1, 0):
+        lines = _grouped_lines(grid, gap, margin)
         if max(map(len, lines)) <= words.WIDTH:
             return lines
-    return words.aligned(narrow)
+    return words.aligned(grid)
 
 
 def _with_marks_apart(rows: Sequence[Sequence[str]]) -> list[list[str]]:
@@ -37,12 +35,6 @@ def _with_marks_apart(rows: Sequence[Sequence[str]]) -> list[list[str]]:
                 if not row[place].endswith(f" {MARK}"):
                     row[place] += "  "
     return padded
-
-
-def _without_p90(grid: Grid) -> Grid:
-    kept = [place for place, heading in enumerate(grid.headers) if heading != "p90"]
-    rows = [[row[place] for place in kept] for row in grid.rows]
-    return Grid([grid.headers[place] for place in kept], rows)
 
 
 def _grouped_lines(grid: Grid, gap: int, margin: int) -> list[str]:
