@@ -80,7 +80,8 @@ async def test_an_audit_line_says_why_the_upstream_could_not_take_a_call(folder)
             header = [("long", "x" * 4_000)]
             _, text = await in_thread(lambda: client.refused("Topology", metadata=header))
     ended = lines_of(folder)[-1]
-    assert (ended["status"], ended["reason"]) == ("RESOURCE_EXHAUSTED", text)
+    assert ended["status"] == "RESOURCE_EXHAUSTED"
+    assert ended["reason"] == text.replace("upstream error", f"upstream {small.address}")
 
 
 @pytest.mark.parametrize(

@@ -2,18 +2,17 @@
 
 import json
 import threading
-import time
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
-from joserfc import jwt
-from joserfc.jwk import ECKey, OKPKey
+from joserfc.jwk import OKPKey
 
 import ztransport as zt
 from tests.support.audit import folder, key, lines_of, opened
 from tests.support.edges import in_thread
+from tests.support.issuers import JWK, OWN, PARTNER, bearer, jwks
 from tests.support.upstreams import edge, upstream
 from tests.support.waiting import until
 from ztransport.cli._abbreviations import in_order
@@ -23,17 +22,7 @@ from ztransport.edge import Access, Caller, Rule, provider
 from ztransport.edge.authentication import Authentication, Certificates, Proxy, Shown
 from ztransport.edge.tokens import Tokens
 
-__all__ = ["folder", "key", "upstream"]
-
-KEY = ECKey.generate_key("P-256", {"kid": "1"})
-JWK = KEY.as_dict(private=False)
-OWN, PARTNER = "https://own.example", "https://partner.example"
-
-
-@pytest.fixture
-def jwks(tmp_path):
-    (tmp_path / "jwks").write_text(json.dumps({"keys": [JWK]}))
-    return f"file:{tmp_path / 'jwks'}"
+__all__ = ["folder", "jwks", "key", "upstream"]
 
 
 @pytest.fixture
@@ -62,11 +51,6 @@ def key_server(status):
             server.shutdown()
 
 
-def bearer(issuer, audience="a", kind="at+jwt", **more):
-    claims = {"iss": issuer, "aud": audience, "client_id": "deployer", "exp": time.time() + 600}
-    return "Bearer " + jwt.encode({"alg": "ES256", "typ": kind, "kid": "1"}, claims | more, KEY)
-
-
 def from_command_line(*words):
     order = in_order(CALLERS, words)
     many = {one.name for one in CALLERS if one.many}
@@ -82,7 +66,7 @@ async def test_rules_and_the_audit_log_tell_equal_names_of_two_providers_apart(
     logins = Authentication([Tokens(one, "a", jwks_url=jwks) for one in (OWN, PARTNER)])
     rules = [
         Rule(callers="deployer", issuers=OWN, calls="DeployResource"),
-        Rule(callers="deployer", calls="Topology"),
+        Rule(callers="deployer", issuers="*", calls="Topology"),
     ]
     own, partner = ([("authorization", bearer(one))] for one in (OWN, PARTNER))
     async with (

@@ -252,7 +252,7 @@ async def test_upstreams_share_the_load_and_one_that_is_down_is_skipped(upstream
             await in_thread(upstream.stop)
             await wait_for_health(client, NOT_SERVING)
             code, text = await in_thread(client.refusal, ECHO)
-            assert (code, other.address in text) == (Code.UNAVAILABLE, True)
+            assert (code, other.address in text) == (Code.UNAVAILABLE, False)
 
             other.start()
             await wait_for_health(client, SERVING)

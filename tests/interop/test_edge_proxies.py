@@ -106,7 +106,8 @@ async def test_documented_proxy_configurations_strip_client_identity_headers(
         return repr(call.metadata).encode()
 
     forged = dict.fromkeys(("x_identity", "x_client_cert", "x_forwarded_client_cert"), "forged!")
-    forged["x_forwarded_tls_client_cert"] = "forged!"
+    for suffix in ("tls_client_cert", "host", "proto", "port"):
+        forged[f"x_forwarded_{suffix}"] = "forged!"
     async with edge(show_headers) as dial:
         with running(name, tmp_path, authority, dial.address, idp.issuer) as address:
             client = Client(address, authority, None)

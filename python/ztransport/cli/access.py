@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Any, get_args
+from typing import Annotated, Any, Final, get_args
 
 import typer
 
@@ -14,6 +14,11 @@ from ztransport.cli._terminal import printable
 from ztransport.config import check_choice
 
 access = typer.Typer(no_args_is_help=True, help="Test the access rules of an edge.")
+
+_UNSURE: Final = (
+    "The rule lists no sources or issuers. If its names could have several origins at the edge, it "
+    "allows only callers of the users file."
+)
 
 
 @access.command("check")
@@ -54,7 +59,8 @@ def check(
 ) -> None:
     """Show whether CALLER may make CALL, and by which rule. The exit code is 1 if not."""
     # Imported here, so that the other commands start without loading the edge.
-    from ztransport.edge import ANONYMOUS, Caller, Rule, calls, zeebe
+    from ztransport.edge import ANONYMOUS, Caller, Rule, _origins, calls, zeebe
+    from ztransport.edge._credentials import Logins
     from ztransport.edge._grants import Table
     from ztransport.edge.access import ANYBODY, read
 
@@ -72,7 +78,12 @@ def check(
     if source is not None:
         check_choice("--source", source, get_args(calls.Source))
     source = source or ("token" if issuer else None)
-    table = Table(read(file))
+    rules = read(file)
+    # The edge's options are unknown here. It has at least the logins that are named.
+    own = Logins(frozenset(filter(None, [source])), frozenset(filter(None, [issuer])))
+    logins = _origins.listed(rules).joined(own)
+    _origins.check(file, rules, logins, enforce=True)
+    table = Table(rules, logins if source else Logins())
     physical_tenant = "" if physical_tenant == zeebe.DEFAULT_PHYSICAL_TENANT else physical_tenant
 
     def first_rule(source: Any) -> int:
@@ -84,6 +95,8 @@ def check(
         patterns = table.rules[number - 1].patterns
         fields = "; ".join(f"{key} {', '.join(items)}" for key, items in patterns.items())
         typer.echo(printable(f"allowed by rule {number}: {fields}"))
+        if caller != ANYBODY and source != "file" and _origins.is_unlisted(rules[number - 1]):
+            typer.echo(_UNSURE, err=True)
         return
     others = " or ".join(filter(first_rule, get_args(calls.Source)))
     typer.echo("denied: no rule matches" + (f"; one does with --source {others}" if others else ""))

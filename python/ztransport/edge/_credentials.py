@@ -77,12 +77,17 @@ class NoKeys(ConfigurationError):
 class Logins(NamedTuple):
     """The ways in which the callers of an edge can authenticate."""
 
-    sources: frozenset[str]
-    issuers: frozenset[str]
+    sources: frozenset[str] = frozenset()
+    issuers: frozenset[str] = frozenset()
+
+    def joined(self, other: Logins) -> Logins:
+        """Return the ways of both."""
+        return Logins(self.sources | other.sources, self.issuers | other.issuers)
 
     def __str__(self) -> str:
         tokens = (f"tokens of {issuer}" for issuer in self.issuers)
-        return ", ".join(sorted([*self.sources - {"token"}, *tokens])) or "none"
+        sources = self.sources - {"token"} if self.issuers else self.sources
+        return ", ".join(sorted([*sources, *tokens])) or "none"
 
 
 def thumbprint_of(der: bytes) -> str:

@@ -58,6 +58,15 @@ class Forwarder(Generic[Choice]):
             raise route.status(call, error) from None
 
 
+def without_address(call: Call, error: Error, server: str) -> str:
+    """Return the cause of a failure for the client. A server's address goes to the audit log."""
+    is_outage = isinstance(error, ConnectionError)
+    cause = f"the {server} is unreachable, or its connection broke" if is_outage else error.cause
+    if cause != error.text:
+        call.details["reason"] = error.text
+    return cause
+
+
 def note_reply(call: Call, client: zt.Stream) -> None:
     """Note that a call has had a reply, so that an abort from now on has the status UNAVAILABLE.
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from ztransport.edge._origins import narrowed
 from ztransport.edge._rules import ANYBODY, MEMBERSHIPS, zeebe_calls
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
+    from ztransport.edge._credentials import Logins
     from ztransport.edge._rules import Rule
     from ztransport.edge.calls import Caller
 
@@ -35,8 +37,9 @@ class _Grants(NamedTuple):
 class Table:
     """Finds the first rule that allows a call. Rules are numbered from 1."""
 
-    def __init__(self, rules: tuple[Rule, ...]) -> None:
+    def __init__(self, rules: tuple[Rule, ...], logins: Logins) -> None:
         self.rules = rules
+        self._narrowed = narrowed(rules, logins)
         self.has_tenants = any(rule._has_tenants for rule in rules)
         self._index: dict[tuple[str, str], list[int]] = defaultdict(list)
         """The index of the rules. The key is a field that names callers, such as "groups", and the
@@ -99,11 +102,16 @@ class Table:
         return grants.elsewhere if physical_tenant else grants.all
 
     def _look_up(self, caller: Caller) -> _Grants:
-        candidates = ((n, self.rules[n - 1]) for n in sorted(set(self._candidates(caller))))
+        numbers = {n for n in self._candidates(caller) if self._has_origin(n, caller)}
+        candidates = ((n, self.rules[n - 1]) for n in sorted(numbers))
         own = {number: rule for number, rule in candidates if rule._is_for(caller)}
         if not _is_confined(list(own.values())):
             return _Grants(own, own)
         return _Grants(own, {n: rule for n, rule in own.items() if rule.physical_tenants})
+
+    def _has_origin(self, number: int, caller: Caller) -> bool:
+        sources = self._narrowed.get(number)
+        return sources is None or caller.source in sources or caller.kind == "anonymous"
 
     def _candidates(self, caller: Caller) -> Iterator[int]:
         names = [("callers", ANYBODY if caller.kind == "anonymous" else caller.name)]

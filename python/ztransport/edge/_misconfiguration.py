@@ -49,4 +49,4 @@ class MisconfigurationLog:
         now = trio.current_time()
         if now >= self._quiet_until.get(remedy, -math.inf):
             self._quiet_until[remedy] = now + LOG_SECONDS
-            _logger.warning("refused a call of %.200r: %s. %s", method, error.text, remedy)
+            _logger.warning("refused a call of %.200r: %s. %s", method, error.cause, remedy)

@@ -36,6 +36,12 @@ SEPARATE_TENANTS: Final = (
 _JOB_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.JOB_CALLS)
 
 
+class _Omitted(str):
+    """The default of ``sources``. Unlike a written ``*``, it does not choose all origins."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, kw_only=True)
 class Rule:
     """Allows calls that match all of its fields. A lone string is one pattern."""
@@ -46,9 +52,10 @@ class Rule:
     """Zeebe's calls by name, and any other as ``Service/Method``."""
     resources: Sequence[str] = ("*",)
     """Patterns for the call's resource: a job type, process, message, signal or decision."""
-    sources: Sequence[str] = ("*",)
+    sources: Sequence[str] = (_Omitted("*"),)
     """How the caller was identified: ``token``, ``certificate``, ``file``, ``directory`` or
-    ``proxy``.
+    ``proxy``; ``*`` is all. If this and ``issuers`` are omitted at an edge with several ways to log
+    in, names mean those of the users file.
     """
     tenants: Sequence[str] = ("*",)
     """Patterns for the tenant. Only ``*`` matches calls that carry no tenant."""
@@ -108,6 +115,10 @@ class Rule:
         return {name: value for name in _PATTERNS if (value := getattr(self, name)) is not None}
 
     @property
+    def _lists_sources(self) -> bool:
+        return not any(isinstance(one, _Omitted) for one in self.sources)
+
+    @property
     def _has_tenants(self) -> bool:
         return not _matches_any("", self.tenants)
 
@@ -163,16 +174,22 @@ def _rule_warnings(rule: Rule) -> Iterator[str]:
             is_list = "," in one and name != "groups"  # a group name may be an LDAP DN
             if not one or one != one.strip() or is_list or (name == "scopes" and " " in one):
                 yield f"{name}: {one!r} is compared literally: check it for spaces and commas"
+    yield from _origin_warnings(rule)
+    if rule.unknown_jobs:
+        yield from _unknown_jobs_warnings(rule)
+    for call in rule.calls:
+        yield from _call_warnings(rule, call)
+
+
+def _origin_warnings(rule: Rule) -> Iterator[str]:
     if ANYBODY in (rule.callers or ()) and "*" not in rule.sources:
         yield "anonymous callers have no source and can never match: use a rule without sources"
     if rule.issuers and ANYBODY in (rule.callers or ()):
         yield "anonymous callers have no issuer and can never match: use a rule without issuers"
     if rule.issuers and {"*", "token"}.isdisjoint(rule.sources):
         yield "only tokens have an issuer, so the rule can never match: add token to its sources"
-    if rule.unknown_jobs:
-        yield from _unknown_jobs_warnings(rule)
-    for call in rule.calls:
-        yield from _call_warnings(rule, call)
+    elif rule.issuers and (others := sorted({*rule.sources} - {"*", "token"})):
+        yield f"only tokens have an issuer, so {others[0]} can never match: give it its own rule"
 
 
 def _unknown_jobs_warnings(rule: Rule) -> Iterator[str]:

@@ -24,7 +24,7 @@ from typing import Any
 import ztransport as zt
 from ztransport._checks import check_flag
 from ztransport._formats.files import check_path
-from ztransport.edge import zeebe
+from ztransport.edge import _origins, zeebe
 from ztransport.edge._credentials import Logins
 from ztransport.edge._grants import RESOURCE_LENGTH_MAX, Table
 from ztransport.edge._rules import (
@@ -65,16 +65,17 @@ class Access:
         self._enforce = enforce
         self._file: Watched[tuple[Rule, ...]] | None = None
         self._place: object = "Access"
-        self._warnings: dict[str, _Check] = {}
-        """The warnings that depend on the edge, which each new version of the rules gets too."""
+        self._logins = Logins()
+        self._checks: dict[str, _Check] = {}
+        """The checks that depend on the edge, which each new version of the rules gets too."""
         if isinstance(rules, str | os.PathLike):
             check_path("rules", rules)
             # No reference to `self`: the file of a discarded `Access` must not stay watched.
-            self._file = Watched(Path(rules), partial(_read, rules, self._warnings.values()))
+            self._file = Watched(Path(rules), partial(_read, rules, self._checks.values()))
             self._place = rules
-            self._table = Table(self._file.content)
+            self._table = Table(self._file.content, self._logins)
         else:
-            self._table = Table(_given(rules))
+            self._table = Table(_given(rules), self._logins)
         self._watched_files = [self._file] if self._file else []
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
@@ -103,14 +104,19 @@ class Access:
 
     def expect_unknown_jobs(self) -> None:
         """Warn, now and at each reload, about rules that cannot match a job of unknown type."""
-        self._add_warning("jobs", UnknownJobsWarning())
+        self._add_check("jobs", UnknownJobsWarning())
 
-    def _expect_logins(self, logins: Logins) -> None:
-        self._add_warning("logins", partial(warn_of_missing_logins, logins=logins))
+    def _expect_logins(self, logins: Logins, *, is_complete: bool) -> None:
+        """Apply the rules to an edge with these logins. Raises `ConfigurationError`."""
+        logins = logins.joined(self._logins)  # Several edges may share the rules.
+        self._add_check("origins", partial(_origins.check, logins=logins, enforce=self._enforce))
+        self._logins, self._table = logins, Table(self._table.rules, logins)
+        if is_complete:
+            self._add_check("logins", partial(warn_of_missing_logins, logins=logins))
 
-    def _add_warning(self, name: str, check: _Check) -> None:
-        self._warnings[name] = check
-        check(self._place, self._table.rules)
+    def _add_check(self, name: str, check: _Check) -> None:
+        check(self._place, self._current().rules)
+        self._checks[name] = check
 
     def require(
         self,
@@ -177,7 +183,7 @@ class Access:
         if self._file is not None:
             self._file.look()
             if self._file.content is not self._table.rules:
-                self._table = Table(self._file.content)
+                self._table = Table(self._file.content, self._logins)
         return self._table
 
 

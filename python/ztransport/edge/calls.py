@@ -26,6 +26,9 @@ to a worker, or handing undelivered jobs back.
 CALLER: Final = "caller"
 """The header that carries the caller's name to brokers and upstreams. A client cannot set it."""
 
+CALLER_ORIGIN: Final = "caller-origin"
+"""The header that tells equal names apart: the caller's source, or ``token:`` and its issuer."""
+
 
 @dataclass(frozen=True, slots=True)
 class Caller:
@@ -54,8 +57,12 @@ class Caller:
 
     @property
     def header(self) -> dict[str, bytes]:
-        """The metadata that carries the caller's name to brokers; empty if there is no name."""
-        return {CALLER: self.name.encode()} if self.name else {}
+        """The metadata that carries the name and its origin to brokers; empty without a name."""
+        if not self.name:
+            return {}
+        if not (origin := f"token:{self.issuer}" if self.issuer else self.source):
+            return {CALLER: self.name.encode()}
+        return {CALLER: self.name.encode(), CALLER_ORIGIN: origin.encode()}
 
 
 ANONYMOUS: Final = Caller("", "anonymous", "none")
@@ -113,6 +120,7 @@ class Call:
     """Whether a `revocation.Guard` already runs `checks` periodically for this stream."""
     physical_tenant: str = ""
     """The value of the header ``camunda-physical-tenant``; empty for the default tenant."""
+    _is_from_proxy: bool = field(default=False, init=False, repr=False)
 
     def check(self, *more: Callable[[], object]) -> None:
         """Run `checks` and ``more``. If one raises `Rejected`, its reason is audited."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Sequence
@@ -14,6 +15,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.edge import _replies, watched, zeebe
+from ztransport.edge._client_headers import drop_claims
 from ztransport.edge._misconfiguration import MisconfigurationLog
 from ztransport.edge._outages import Monitored
 from ztransport.edge.access import Access
@@ -89,6 +91,9 @@ class Front(ABC):
         found = [step for step in interceptors if isinstance(step, Authentication)]
         self._providers = [provider for step in found for provider in step._providers]
         self._directories = [directory for step in found for directory in step._directories]
+        for step, table in itertools.product(found, self._tables):
+            is_complete = len(found) == 1 and type(step) is Authentication and step._may_reuse
+            table._expect_logins(step._logins(), is_complete=is_complete)
         self._proceed = chained(interceptors, self._forward_allowed)
         self._add_handlers()
         for method in (zeebe.ACTIVATE, zeebe.STREAM):
@@ -109,9 +114,6 @@ class Front(ABC):
             )
         first = [step for step in (audit, authentication) if step is not None]
         self.serve([*first, self.find_resource, *rest])
-        if type(authentication) is Authentication and (logins := authentication._logins()):
-            for table in self._tables:
-                table._expect_logins(logins)
         async with serving.tasks() as tasks:
             tasks.start_soon(watched.keep_current, watched.files_of(self._steps))
             for provider in self._providers:
@@ -124,7 +126,11 @@ class Front(ABC):
             tasks.cancel_scope.cancel()
 
     async def find_resource(self, call: Call, proceed: Proceed) -> bytes:
-        """Set the resource and the tenants of a call, for the rules and the audit log."""
+        """Set the resource and the tenants of a call, for the rules and the audit log.
+
+        It also removes the headers in which the client describes itself.
+        """
+        drop_claims(call)
         if zeebe.PHYSICAL_TENANT in call.metadata:
             _read_physical_tenant(call)
         subject = zeebe.subject_of(call.method, call.payload)

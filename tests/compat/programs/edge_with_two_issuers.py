@@ -27,7 +27,7 @@ port = upstream.add_insecure_port("127.0.0.1:0")
 upstream.start()
 
 Path("rules.toml").write_text(
-    '[[allow]]\ncallers = "portal"\ncalls = "notes.Notes/Read"\n\n'
+    '[[allow]]\ncallers = "portal"\ncalls = "notes.Notes/Read"\nissuers = "*"\n\n'
     '[[allow]]\ncallers = "portal"\ncalls = "notes.Notes/Erase"\nissuers = "https://staff.example"\n'
 )
 assert command("certs init pki edge=127.0.0.1")[0] == 0

@@ -22,10 +22,10 @@ from ztransport._group import verdicts
 from ztransport._group.health import status_of
 from ztransport._ztransport import GRPC_RETRIES_MAX
 from ztransport.edge import zeebe
-from ztransport.edge._forwarding import Route
+from ztransport.edge._forwarding import Route, without_address
 from ztransport.edge._misconfiguration import RAISE_LIMIT, needing
 from ztransport.edge._own_token import AUTHORIZATION
-from ztransport.edge.calls import CALLER
+from ztransport.edge.calls import CALLER, CALLER_ORIGIN, Caller
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from ztransport._group.replica import Replica
     from ztransport._types import Metadata
     from ztransport.edge._own_token import OwnToken
-    from ztransport.edge.calls import Call
+    from ztransport.edge.calls import Call, Source
     from ztransport.edge.upstream._servers import Upstreams
 
 Pairs = list[tuple[str, bytes]]
@@ -57,7 +57,7 @@ WAIT_SECONDS: Final = 5.0
 POLL_SECONDS: Final = 0.05
 """Interval at which a waiting call checks whether a connection has capacity again."""
 
-_EDGE_HEADERS: Final = (AUTHORIZATION, "proxy-authorization", CALLER)
+_EDGE_HEADERS: Final = (AUTHORIZATION, "proxy-authorization", CALLER, CALLER_ORIGIN)
 """Headers that the edge sets itself, and so removes from the client's metadata."""
 
 _CONTENT_TYPE: Final = ":content-type"
@@ -145,8 +145,10 @@ class Attempts(group.Call):
         while (replica := self.pick()) is None:
             if pool.now() >= until or not self._is_worth_waiting():
                 down = [each["down"] for each in self._upstreams.described() if "down" in each]
-                text = "; ".join(down) or "no upstream can take another call now"
-                raise Rejected(Status.UNAVAILABLE, text)
+                if not down:
+                    raise Rejected(Status.UNAVAILABLE, "no upstream can take another call now")
+                self._call.details["reason"] = "; ".join(down)
+                raise Rejected(Status.UNAVAILABLE, "no upstream is available: see the edge's log")
             await pool.wait(pool.changed, POLL_SECONDS)
         return replica
 
@@ -200,8 +202,8 @@ class UpstreamRoute(Route[Attempts]):
         content_type = call.metadata.get("content-type")
         if content_type and ZEEBE_METHODS.isdisjoint((request.subject, call.method)):
             pairs.append((_CONTENT_TYPE, content_type))
-        if call.caller.name:
-            pairs.append((CALLER, _header_value(call.caller.name)))
+        if (caller := call.caller).name:
+            pairs += _caller_headers(caller.name, caller.source, caller.issuer)
         if self._forwards_credentials and (own := request.metadata.get(AUTHORIZATION)):
             pairs.append((AUTHORIZATION, own))
         elif self._token is not None:
@@ -231,10 +233,12 @@ class UpstreamRoute(Route[Attempts]):
         is_late = call.deadline is not None and trio.current_time() >= call.deadline
         if is_late or isinstance(error, DeadlineExceeded):
             return Rejected(Status.DEADLINE_EXCEEDED, "the call's deadline has passed")
-        reason = call.details["reason"] = (
-            f"upstream {call.details['upstream']}: {_cause(call, error)}"
-        )
-        return needing(_remedy(error), Rejected(_code(call, error), reason))
+        advice = _unary_advice(call, error)
+        cause = advice or without_address(call, error, "server")
+        status = Rejected(_code(call, error), f"upstream error: {cause}")
+        status.cause = f"upstream {call.details['upstream']}: {advice or error.cause}"
+        call.details["reason"] = status.cause
+        return needing(_remedy(error), status)
 
 
 def _remedy(error: Error) -> str:
@@ -245,11 +249,11 @@ def _remedy(error: Error) -> str:
     return "Check the upstream and any proxy before it" if isinstance(error, Rejected) else ""
 
 
-def _cause(call: Call, error: Error) -> str:
-    """Describe a failure, with the operator's remedy if a declared unary method has streamed."""
+def _unary_advice(call: Call, error: Error) -> str:
+    """Return the cause and the remedy if a declared unary method has streamed."""
     if call.method not in ZEEBE_METHODS and (found := _REPLY_COUNT.search(error.cause)):
         return f"{found[0]}; if the method streams, remove it from the edge's --unary"
-    return error.cause
+    return ""
 
 
 def _code(call: Call, error: Error) -> int:
@@ -283,6 +287,8 @@ def is_method(path: str) -> bool:
 
 
 @lru_cache(1_024)
-def _header_value(name: str) -> bytes:
+def _caller_headers(name: str, source: Source | None, issuer: str) -> tuple[tuple[str, bytes], ...]:
     """Percent-encode ``%`` and the characters that a gRPC header value may not contain."""
-    return quote(name, safe="!\"#$&'()*+,/:;<=>?@[\\]^`{|}").encode()
+    headers = Caller(name, "client", "none", source, issuer=issuer).header
+    safe = "!\"#$&'()*+,/:;<=>?@[\\]^`{|}"
+    return tuple((key, quote(value, safe).encode()) for key, value in headers.items())

@@ -1,0 +1,50 @@
+"""Removes the headers in which a client could describe itself, so that only the edge does."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from ztransport.edge._proxy import FORWARDED_FOR
+from ztransport.edge.calls import CALLER, CALLER_ORIGIN
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from ztransport.edge.calls import Call
+
+_FROM_PROXY: Final = ("x-forwarded-host", "x-forwarded-proto", "x-forwarded-port")
+"""What only a trusted proxy knows: the address that the client has dialled."""
+
+
+def matcher(patterns: Iterable[str]) -> Callable[[str], object]:
+    """Return a test for header names. Like many servers, it ignores case and reads _ as -."""
+    return re.compile(re.sub(r"\\?[-_]", "[-_]", "|".join(patterns)), re.IGNORECASE).fullmatch
+
+
+_describes_client: Final = matcher(
+    (
+        *(CALLER, CALLER_ORIGIN, "x-identity"),
+        *("forwarded", "x-forwarded-.*", "x-real-ip"),
+        *("client-cert", "client-cert-chain", "x-client-cert"),
+    )
+)
+
+
+def drop_claims(call: Call) -> None:
+    """Remove a call's identity headers. ``x-forwarded-for`` gets the address that is known."""
+    for name in [*filter(_describes_client, call.metadata)]:
+        if name == FORWARDED_FOR:
+            set_forwarded_for(call)
+        elif not (call._is_from_proxy and name in _FROM_PROXY):
+            del call.metadata[name]
+
+
+def set_forwarded_for(call: Call) -> None:
+    """Set ``x-forwarded-for`` to the address that a trusted proxy reports, or to the peer's."""
+    peer = call.peer.address or ""
+    host = "" if peer.startswith("unix:") else peer.rpartition(":")[0].strip("[]")
+    if address := call.details.get("client_address") or host:
+        call.metadata[FORWARDED_FOR] = str(address).encode()
+    else:
+        call.metadata.pop(FORWARDED_FOR, None)
