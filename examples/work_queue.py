@@ -18,6 +18,8 @@ import ztransport as zt
 
 WAITING_MAX = 10_000
 PREFETCH = 4
+ATTEMPTS_MAX = 5
+RETRY_SECONDS = 1
 SEEDS = ["127.0.0.1:9001", "127.0.0.1:9002", "127.0.0.1:9003"]
 GATEWAY = "127.0.0.1:9000"
 
@@ -27,7 +29,7 @@ class Queue:
 
     def __init__(self, node: zt.Node, nursery: trio.Nursery) -> None:
         self.name, self.nursery = node.node_id, nursery
-        self.tail, self.head = trio.open_memory_channel[bytes](math.inf)
+        self.tail, self.head = trio.open_memory_channel[tuple[bytes, int]](math.inf)
         self.slots: set[tuple[zt.Peer | zt.Group, int]] = set()
         self.unfinished, self.is_open = 0, True
         node.handle("put", self.put)
@@ -39,7 +41,7 @@ class Queue:
             raise zt.ShuttingDown("this broker is stopping: use another")
         if self.unfinished >= WAITING_MAX:
             raise zt.Overloaded("too many jobs are waiting: try again later")
-        self.tail.send_nowait(message.payload)
+        self.tail.send_nowait((message.payload, 1))
         self.unfinished += 1
         return self.name.encode()
 
@@ -52,13 +54,25 @@ class Queue:
 
     async def feed(self, taker: zt.Peer | zt.Group, subject: str, number: int) -> None:
         """Pass on one job at a time. A job without an acknowledgement is queued again."""
-        async for job in self.head:
+        async for job, attempt in self.head:
             try:
                 await taker.request(subject, job, timeout=None)
-            except zt.Error:
-                self.tail.send_nowait(job)
-                self.slots.remove((taker, number))
-                return
+                self.unfinished -= 1
+            except zt.Error as error:
+                is_connected = isinstance(taker, zt.Peer) and taker.is_up
+                if not is_connected or isinstance(error, zt.ShuttingDown):
+                    self.tail.send_nowait((job, attempt))
+                    self.slots.remove((taker, number))
+                    return
+                self.nursery.start_soon(self.retry, job, attempt, error)
+
+    async def retry(self, job: bytes, attempt: int, error: zt.Error) -> None:
+        """Queue a job that a worker has failed, after a pause in which other jobs run."""
+        if attempt < ATTEMPTS_MAX:
+            await trio.sleep(RETRY_SECONDS)
+            self.tail.send_nowait((job, attempt + 1))
+        else:
+            print("gave up on", job.decode(errors="replace"), "-", error)
             self.unfinished -= 1
 
     async def close(self, others: zt.Group | None = None) -> None:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import runpy
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -10,9 +14,10 @@ import pytest
 import trio
 
 import ztransport as zt
-from ztransport.testing import loopback_cluster
+from ztransport.testing import crash, loopback_cluster
 
 EXAMPLE = Path(__file__).parents[2] / "examples/work_queue.py"
+PAUSE_SECONDS = 0.02
 
 
 async def test_a_worker_keeps_looking_for_brokers_while_none_is_up(
@@ -53,3 +58,65 @@ async def test_a_job_may_wait_and_run_for_any_time() -> None:
             for subject in ("put", "register"):
                 await broker.request(subject, b"")
     assert deadlines == [None]
+
+
+@asynccontextmanager
+async def queue_and_workers(*names: str) -> AsyncIterator[tuple[Any, ...]]:
+    example = runpy.run_path(str(EXAMPLE))["Queue"]
+    example.retry.__globals__["RETRY_SECONDS"] = PAUSE_SECONDS
+    async with loopback_cluster(["ada", *names]) as (ada, *workers), trio.open_nursery() as nursery:
+        queue = example(ada, nursery)
+        yield queue, *[(worker, await worker.connect(ada.address)) for worker in workers]
+        nursery.cancel_scope.cancel()
+
+
+async def finished(queue: Any) -> None:
+    while queue.unfinished:  # noqa: ASYNC110
+        await trio.sleep(0.005)
+
+
+async def test_a_job_that_always_fails_is_retried_after_pauses_and_then_dropped(capsys) -> None:
+    attempts, made = [], []
+
+    def work(job: zt.Message) -> bytes:
+        if job.payload == b"stone soup":
+            attempts.append(trio.current_time())
+            raise zt.Rejected(1, "too hard")
+        made.append(job.payload)
+        return b""
+
+    async with queue_and_workers("cook") as (queue, (cook, broker)):
+        cook.handle("job", work)
+        await broker.request("register", b"")
+        for job in (b"stone soup", b"tea"):
+            await broker.request("put", job)
+            await finished(queue)
+        assert len(queue.slots) == 4
+    assert (len(attempts), made) == (5, [b"tea"])
+    assert min(later - earlier for earlier, later in pairwise(attempts)) >= PAUSE_SECONDS
+    assert re.fullmatch("gave up on stone soup - .*too hard.*\n", capsys.readouterr().out)
+
+
+@pytest.mark.parametrize("end", ["crash", "drain"])
+async def test_the_loss_of_a_worker_counts_as_no_attempt_of_a_job(end: str) -> None:
+    held, made = [], []
+    async with queue_and_workers("cook", "chef") as (queue, (cook, cooks), (chef, chefs)):
+        queue.retry.__globals__["ATTEMPTS_MAX"] = 1
+        cook.handle("job", lambda job: held.append(job.defer()))
+        chef.handle("job", lambda job: made.append(job.payload))
+        await cooks.request("register", b"")
+        await chefs.request("put", b"tea")
+        while not held:  # noqa: ASYNC110
+            await trio.sleep(0.005)
+        if end == "crash":
+            crash(cook)
+        else:
+            await cook.drain(0.02, cancel=False)
+        await chefs.request("put", b"soup")
+        await chefs.request("register", b"")
+        while b"soup" not in made:  # noqa: ASYNC110
+            await trio.sleep(0.005)
+        if end == "drain":
+            crash(cook)
+        await finished(queue)
+    assert sorted(made) == [b"soup", b"tea"]
