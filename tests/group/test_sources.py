@@ -8,13 +8,14 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support.addresses import own_loopback
+from tests.support.addresses import free_port, own_loopback
 from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node
 from tests.support.replicas import named, replicas, responders
 from tests.support.tls import config
 from tests.support.waiting import until
 from ztransport._group import sources
 from ztransport._group.replica import Replica
+from ztransport.testing import crash
 
 TRIO = TrioBackend()
 
@@ -278,3 +279,28 @@ async def test_a_group_drops_its_own_member_when_that_stops_matching_the_filter(
         await until(lambda: set(group.peers) == {"0"})
         own.update_properties({"role": "web"})
         await until(lambda: not group.statistics())
+
+
+@every_backend
+async def test_a_task_that_waits_for_changes_sees_each_state_of_the_peers(backend):
+    seen = []
+
+    async def watch():
+        with pytest.raises(zt.Closed):  # noqa: PT012
+            while True:
+                seen.append(set(group.peers))
+                await group.peers_changed()
+
+    address = f"127.0.0.1:{free_port()}"
+    async with open_node(backend, None) as client, backend.tasks() as tasks:
+        async with open_node(backend) as first:
+            group = await zt.open_group(client, [kept := first.address, address])
+            tasks.start(watch)
+            await until(lambda: seen)
+            async with open_node(backend, address) as second:
+                await until(lambda: len(seen) == 2)
+                crash(second)
+                await until(lambda: len(seen) == 3)
+        await until(lambda: len(seen) == 4)
+        await group.aclose()
+    assert seen == [{kept}, {kept, address}, {kept}, set()]

@@ -116,3 +116,23 @@ def test_a_port_is_in_use_until_its_node_stops_listening():
         first.stop_listening()
         with open_node(first.address) as second:
             assert first.connect(second.address).local_address.startswith("127.0.0.1:")
+
+
+def test_a_thread_misses_no_change_of_a_groups_peers_since_it_has_read_them(nodes):
+    addresses = [node.address for node in nodes]
+    with open_node(None) as client, zt.open_group(client, addresses) as group:
+        while len(group.peers) < 3:
+            group.peers_changed()
+        with ThreadPoolExecutor(1) as other:
+
+            def wait_for_two():
+                while len(group.peers) > 2:
+                    group.peers_changed()
+
+            waiting = other.submit(wait_for_two)
+            nodes[0].close()
+            waiting.result()
+        group.peers_changed()
+        assert list(group.peers) == addresses[1:]
+    with pytest.raises(zt.Closed):
+        group.peers_changed()

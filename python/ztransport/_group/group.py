@@ -101,6 +101,16 @@ class Group:
         peers = {each.name: each.peer for each in self._pool.replicas.values() if each.is_connected}
         return {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
 
+    async def peers_changed(self) -> None:
+        """Wait until a peer is added to `peers` or removed, also by a reconnection.
+
+        To miss no change, do not await anything between reading `peers` and this call.
+
+        Raises:
+            Closed: The group is closed.
+        """
+        await self._pool.peers_changed()
+
     def peer_for(self, key: bytes | str) -> Peer:
         """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
 

@@ -168,7 +168,7 @@ class Pool(verdicts.ReplicaSet):
 
     def _remove(self, replica: Replica) -> None:
         del self.replicas[replica.name]
-        self.balancer.disconnected(replica)
+        self.disconnected(replica)
         replica.is_removed = True
         self._end_pending(replica)
         replica.spares.clear()
@@ -245,6 +245,14 @@ class Pool(verdicts.ReplicaSet):
             return await self.node._driver.wait_bounded(notifier.wait(), seconds, shield=False)
         finally:
             del self._waits[token]
+
+    async def peers_changed(self, seen: int | None = None) -> int:
+        """Wait until `peer_changes` differs from ``seen``, or else its present value; return it."""
+        self.resume()
+        seen = self.peer_changes if seen is None else seen
+        while self.peer_changes == seen or self.is_closed:
+            await self.wait(self.changed)
+        return self.peer_changes
 
     async def sleep(self, seconds: float) -> None:
         """Sleep for ``seconds``, or until the pool closes."""
@@ -468,6 +476,7 @@ class Pool(verdicts.ReplicaSet):
             self.keep_running(self._follow_health, replica, peer)
         if not replica.is_removed:
             self.balancer.connected(replica)
+            self.peer_changes += 1
         self._end_pending(replica)
 
     def _end_pending(self, replica: Replica) -> None:

@@ -61,9 +61,11 @@ class ReplicaSet(ABC):
         self.replicas: dict[str, Replica] = {}
         self.balancer: Balancer[Replica] = Balancer(self._log_restoration)
         self.changed = changed
-        """Wakes its waiters when a dial ends, the replicas or their health change, or the pool
-        closes.
+        """Wakes its waiters when a dial or a connection ends, the replicas or their health change,
+        or the pool closes.
         """
+        self.peer_changes = 0
+        """How many times a replica has connected or disconnected."""
 
     @abstractmethod
     def probe(self, replica: Replica) -> None:
@@ -74,6 +76,8 @@ class ReplicaSet(ABC):
         if replica.is_connected:
             self.balancer.disconnected(replica)
             replica.is_pending = True
+            self.peer_changes += 1
+            self.changed.notify()
 
     def log_ejection(self, replica: Replica, reason: str) -> None:
         """Log that a replica has left the service."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
@@ -31,11 +32,12 @@ class Group(Block[awaited.Group]):
     methods are those of `ztransport.Group`.
     """
 
-    __slots__ = ("_router",)
+    __slots__ = ("_router", "_seen")
 
     def __init__(self, inner: awaited.Group, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
         self._router = inner._tallies.router
+        self._seen = threading.local()
 
     def _leave(self, _error: BaseException | None, /) -> None:
         self._loop.do_close(self._inner.__aexit__, None, None, None)
@@ -56,8 +58,18 @@ class Group(Block[awaited.Group]):
 
         A peer ends with its connection: look it up for each call.
         """
-        peers = self._loop.call(lambda: self._inner.peers)
+        group = self._inner
+        self._seen.changes, peers = self._loop.call(lambda: (group._pool.peer_changes, group.peers))
         return {name: Peer(peer, self._loop) for name, peer in peers.items()}
+
+    def peers_changed(self) -> None:
+        """Wait until `peers` has changed since this thread last read it.
+
+        Raises:
+            Closed: The group is closed.
+        """
+        seen = getattr(self._seen, "changes", None)
+        self._seen.changes = self._loop.run(self._inner._pool.peers_changed, seen)
 
     def peer_for(self, key: bytes | str) -> Peer:
         """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
