@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 import ztransport.sync as zt
+from tests.support.interrupting import Interrupted, interrupted
 from tests.support.waiting import HANG_SECONDS, block_until
-from tests.sync.test_interrupted import Interrupted, interrupted
 from ztransport.sync._loop import BackgroundLoop
 
 

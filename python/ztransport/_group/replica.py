@@ -32,6 +32,8 @@ class Target(NamedTuple):
 class Replica(Endpoint):
     """One peer of a group, over all its connections."""
 
+    __slots__ = ("peer", "spares")
+
     def __init__(self, name: str, target: Target, dialled: Notifier) -> None:
         super().__init__(name)
         self.target = target

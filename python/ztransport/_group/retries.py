@@ -54,13 +54,14 @@ def retry_cost(error: Error, *, idempotent: bool, is_connected: bool, has_run: b
     return "never"
 
 
-class RetryBudget(CallCounts):
-    """A token bucket that keeps retries to a fraction of the calls.
-
-    The group counts in ``calls`` those since `withdraw` last ran.
-    """
+class RetryBudget:
+    """A token bucket that keeps retries to a fraction of the calls."""
 
     def __init__(self, now: float) -> None:
+        self.calls = 0
+        """Calls since `withdraw` last ran. The group increments this directly."""
+        self.direct = CallCounts()
+        """Counts those that the extension has begun."""
         self._tokens = float(RETRIES_RESERVE)
         self._refilled_at = now
 
@@ -69,8 +70,9 @@ class RetryBudget(CallCounts):
         refilled = min(
             RETRIES_RESERVE, self._tokens + RETRIES_PER_SECOND * (now - self._refilled_at)
         )
-        earned = max(self._tokens, refilled) + RETRIES_PER_CALL * self.calls
-        self._tokens, self._refilled_at, self.calls = min(earned, RETRIES_SAVED_MAX), now, 0
+        earned = max(self._tokens, refilled) + RETRIES_PER_CALL * (self.calls + self.direct.calls)
+        self._tokens, self._refilled_at = min(earned, RETRIES_SAVED_MAX), now
+        self.calls = self.direct.calls = 0
         if self._tokens < 1:
             return False
         self._tokens -= 1

@@ -94,12 +94,12 @@ pub(crate) fn least_busy<'py>(endpoints: &Bound<'py, PyList>) -> PyResult<Bound<
 /// Advance a round robin: move its last endpoint to the front.
 #[pyfunction]
 pub(crate) fn rotate(endpoints: &Bound<'_, PyList>) -> PyResult<()> {
-    let Some(last) = endpoints.len().checked_sub(1) else {
-        return Ok(());
-    };
-    let moved = endpoints.get_item(last)?;
-    endpoints.del_item(last)?;
-    endpoints.insert(0, moved)
+    let count = endpoints.len();
+    if count > 1 {
+        endpoints.insert(0, endpoints.get_item(count - 1)?)?;
+        endpoints.del_item(count)?;
+    }
+    Ok(())
 }
 
 /// Return the endpoint that a key belongs to, by rendezvous hashing with a multiply-shift hash.

@@ -55,7 +55,7 @@ impl Router {
             replicas: pool.getattr("replicas")?.extract()?,
             healthy: balancer.getattr("healthy")?.extract()?,
             ejected: balancer.getattr("ejected")?.extract()?,
-            budget: pool.getattr("budget")?.extract()?,
+            budget: pool.getattr("budget")?.getattr("direct")?.extract()?,
             callers: pool.getattr("tallied")?.extract()?,
             is_grpc: pool.getattr("is_grpc")?.extract()?,
             is_real_time: pool.getattr("is_real_time")?.extract()?,
@@ -66,7 +66,7 @@ impl Router {
         })
     }
 
-    /// Send a one-way message to the next replica, or to that of a key; return whether it was sent.
+    /// Send a one-way message to the next replica or that of a key; return whether it did.
     fn send(
         &self,
         subject: &str,
@@ -97,7 +97,7 @@ impl Router {
         Ok(self.choose(py, Some(key_hash))?.map(|(_, peer)| peer))
     }
 
-    /// Return the tally, position and outcome of each request that needs a verdict, or is unsent.
+    /// Return the tally, position and outcome of each request that is left to Python.
     fn take_unsettled(&self) -> Vec<Unsettled> {
         self.unsettled.with(take)
     }

@@ -28,7 +28,7 @@ const RUNNING: u8 = 1;
 /// The caller has left.
 const LEFT: u8 = 2;
 
-/// One call of a group, and its outcome at each replica. The caller must `leave` it in the end.
+/// One call of a group, and its outcome at each replica. The caller must `leave` it.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Tally {
     router: Py<Router>,
@@ -74,7 +74,7 @@ impl Tally {
         }
     }
 
-    /// Send the request to the next replica, or to that of a key, and return a waiter for its end.
+    /// Send the request to the next replica or that of a key, and return a waiter.
     ///
     /// Returns `None` if the call has not begun, and is left to the event loop.
     fn request(slf: &Bound<'_, Self>, key_hash: Option<u64>) -> PyResult<Option<Py<Waiter>>> {
@@ -191,7 +191,7 @@ impl Tally {
         Ok(named)
     }
 
-    /// Return the `results` if the call is decided and has not missed its quorum, or else `None`.
+    /// Return the `results`; `None` if the call is undecided, or has missed its quorum.
     fn success<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyDict>>> {
         let is_success = self.is_decided() && self.replies() >= self.quorum.unwrap_or(0);
         is_success.then(|| self.results(py)).transpose()
@@ -206,7 +206,7 @@ impl Tally {
         })
     }
 
-    /// Return whether to call ``peer`` for a position. If another one has its node, it has ended.
+    /// Return whether to call ``peer``. The position ends if another one has that node.
     fn claim(&self, py: Python<'_>, position: usize, peer: Py<PeerHandle>) -> PyResult<bool> {
         let (_former, is_first) = self.slots.with(|slots| {
             let former = slots.slots[position].peer.replace(peer);
@@ -230,7 +230,7 @@ impl Tally {
         self.end(py, position, state)
     }
 
-    /// Turn the attempt of `request` into one of this task, which counts as running at its replica.
+    /// Make this task the waiter for the attempt of `request`, which counts as running.
     ///
     /// Returns `None` if there is no attempt, or it was taken over before.
     fn take_over(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
@@ -253,7 +253,7 @@ impl Tally {
         Ok(Some(waiter))
     }
 
-    /// Return a waiter that completes when the call is decided, a request fails, or at `notify`.
+    /// Return a waiter for the decision, the failure of a request, or `notify`.
     fn wait(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
         let engine = self.router.get().engine.bind(py);
         let sleeper = engine.get().backend().light_sleeper(py)?;
