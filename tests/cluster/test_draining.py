@@ -9,7 +9,7 @@ import trio.testing
 
 import ztransport as zt
 from tests.support.members import KEY, QUICK, join, member, names, open_node, warnings
-from tests.support.waiting import HANG_SECONDS, until
+from tests.support.waiting import HANG_SECONDS, block_until, until
 from ztransport import sync
 
 pytestmark = pytest.mark.slow
@@ -191,7 +191,32 @@ async def test_g_35_a_handler_that_follows_events_does_not_stall_a_replaced_memb
             await ended.wait()
 
 
-def test_g_35_a_blocking_handler_that_follows_events_does_not_stall_a_replaced_member():
+@pytest.mark.parametrize("wait", ["converged", "rotation", "leave"])
+async def test_g_35_a_handlers_waits_end_when_its_member_is_replaced(wait, monkeypatch):
+    async def admin(_):
+        begun.set()
+        if wait == "leave":
+            await until(lambda: old._is_replaced)
+            await old.leave()
+        else:
+            with pytest.raises(zt.Closed, match="replacement"):
+                await (old.converged() if wait == "converged" else old.rotate_key(b"n" * 32))
+        finished.append(wait)
+
+    begun, finished = trio.Event(), []
+    async with pair("gossip") as (ada, old):
+        monkeypatch.setattr(old, "_is_converged", lambda: False)
+        old.node.handle("admin", admin)
+        await (await ada.node.connect(old.node.address)).send("admin", b"")
+        await begun.wait()
+        assert not await old.node.drain(0, cancel=False)
+        async with replaced(old, ada) as ended:
+            await ended.wait()
+    assert finished == [wait]
+
+
+@pytest.mark.parametrize("wait", ["events", "shared events", "converged", "rotation", "leave"])
+def test_g_35_a_blocking_handlers_waits_end_when_its_member_is_replaced(wait, monkeypatch):
     def opened(name):
         node = sync.open_node(
             "127.0.0.1:0", cluster="tests", node_id=name, tls=None, drain_timeout=0
@@ -203,17 +228,28 @@ def test_g_35_a_blocking_handler_that_follows_events_does_not_stall_a_replaced_m
         return stack.enter_context(sync.open_cluster(node, seeds=[ada.address], **options))
 
     def watch(_):
-        for _ in old.events():
-            begun.set()
+        begun.set()
+        if wait.endswith("events"):
+            list(old.events() if wait == "events" else shared)
+        elif wait == "leave":
+            block_until(lambda: old._inner._is_replaced)
+            old.leave()
+        else:
+            with pytest.raises(zt.Closed, match="replacement"):
+                old.converged() if wait == "converged" else old.rotate_key(b"n" * 32).wait()
+        finished.append(wait)
 
-    begun = threading.Event()
+    begun, finished = threading.Event(), []
     with ExitStack() as stack:
         ada, gate = opened("ada"), opened("gate")
         seen, old = joined(ada).events(), joined(gate)
         assert next(seen).member.name == "gate"
+        shared = old.events()
+        monkeypatch.setattr(old._inner, "_is_converged", lambda: False)
         gate.handle("watch", watch)
         ada.connect(gate.address).send("watch", b"")
         assert begun.wait(HANG_SECONDS)
         assert not gate.drain(0, cancel=False)
         joined(opened("gate"))
         assert gate.drain(HANG_SECONDS)
+    assert finished == [wait]

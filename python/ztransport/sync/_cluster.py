@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from typing import TypeVar
 
 from ztransport import cluster as on_loop
 from ztransport.cluster import ClusterProtocol, Sealing, Transport
@@ -13,9 +14,22 @@ from ztransport.cluster import _base as membership
 from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS
 from ztransport.cluster._views import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.config import ClusterSettings
+from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._node import Node
 from ztransport.sync._proxy import Handle, Opened, SharedExitStack
 from ztransport.sync._reading import Iterating
+
+Result = TypeVar("Result")
+
+
+def _is_handler(handling: threading.local) -> bool:
+    return getattr(handling, "call", None) is not None
+
+
+async def _marked(is_handler: bool, wait: Callable[[], Awaitable[Result]]) -> Result:
+    """Wait on behalf of a thread. A handler's wait must end when the member is replaced."""
+    membership.FOR_HANDLER.set(is_handler)
+    return await wait()
 
 
 class MemberEvents(Iterating[MemberEvent]):
@@ -24,11 +38,25 @@ class MemberEvents(Iterating[MemberEvent]):
     It begins with ``joined`` for every member that is present already.
     """
 
+    def __init__(
+        self, loop: BackgroundLoop, events: membership.MemberEvents, handling: threading.local
+    ) -> None:
+        super().__init__(loop, events.__anext__, events._put_back)
+        self._handling = handling
+        self._is_of_handler = _is_handler(handling)  # It may read in a thread of its own.
+
+    def __next__(self) -> MemberEvent:
+        """Return the next change. An interrupted call consumes none."""
+        is_handler = self._is_of_handler or _is_handler(self._handling)
+        return self._next(functools.partial(_marked, is_handler, self._take))
+
 
 class KeyRotation(Handle[membership.KeyRotation]):
     """A key rotation that was started on this member. It proceeds in the background."""
 
-    __slots__ = ()
+    __slots__ = ("_handling",)
+
+    _handling: threading.local
 
     @property
     def progress(self) -> RotationProgress:
@@ -46,7 +74,7 @@ class KeyRotation(Handle[membership.KeyRotation]):
         async def finished() -> None:
             await self._inner
 
-        self._loop.run(finished)
+        self._loop.run(_marked, _is_handler(self._handling), finished)
 
 
 class Cluster(Opened[membership.Cluster]):
@@ -68,13 +96,11 @@ class Cluster(Opened[membership.Cluster]):
 
     def events(self) -> MemberEvents:
         """Read the changes of other members: ``for event in cluster.events()``."""
-        events = self._loop.call(self._inner.events)
-        events._is_of_handler = getattr(self._handling, "call", None) is not None
-        return MemberEvents(self._loop, events.__anext__, events._put_back)
+        return MemberEvents(self._loop, self._loop.call(self._inner.events), self._handling)
 
     def converged(self) -> None:
         """Wait until this member has joined and its view matches those it receives."""
-        self._loop.run(self._inner.converged)
+        self._loop.run(_marked, _is_handler(self._handling), self._inner.converged)
 
     def update_properties(self, properties: Mapping[str, bytes | str]) -> None:
         """Replace this member's properties, effective immediately."""
@@ -82,15 +108,22 @@ class Cluster(Opened[membership.Cluster]):
 
     def leave(self) -> None:
         """Leave the cluster, and wait until that is announced."""
-        self._loop.do(self._inner.leave)
+        self._loop.do(_marked, _is_handler(self._handling), self._inner.leave)
 
     def rotate_key(self, key: bytes) -> KeyRotation:
         """Start replacing the cluster key on this member with ``key``, 32 random bytes."""
-        return KeyRotation(self._loop.call(self._inner.rotate_key, key), self._loop)
+        rotation = KeyRotation(self._loop.call(self._inner.rotate_key, key), self._loop)
+        rotation._handling = self._handling
+        return rotation
 
     def statistics(self) -> ClusterStatistics:
         """Return counters since the cluster was opened."""
         return self._loop.call(self._inner.statistics)
+
+    def close(self) -> None:
+        """Leave the cluster, and wait for up to ``leave_timeout`` until that is announced."""
+        self._loop.do_close(_marked, _is_handler(self._handling), self._stack.aclose)
+        self._loop.log.flush()
 
 
 def open_cluster(

@@ -73,8 +73,11 @@ class Iterating(Generic[Item]):
 
     def __next__(self) -> Item:
         """Return the next item. An interrupted call consumes none."""
+        return self._next(self._take)
+
+    def _next(self, take: Callable[[], Awaitable[Item]]) -> Item:
         try:
-            return take_in_loop(self._loop, self._take, self._put_back, self.turn)
+            return take_in_loop(self._loop, take, self._put_back, self.turn)
         except StopAsyncIteration:
             raise StopIteration from None
 
@@ -141,16 +144,19 @@ class Reading(Generic[Item]):
     """A blocking iterator that takes items from the engine, if possible in the calling thread.
 
     ``take`` returns the next item or `None`. ``wrap`` turns an item into its blocking counterpart.
+    ``on_failure`` is called when a read raises, or finds the end.
     """
 
-    __slots__ = ("_attempts", "_source", "_take", "_wrap")
+    __slots__ = ("_attempts", "_on_failure", "_source", "_take", "_wrap")
 
     def __init__(
         self,
         source: Source,
         take: Callable[[], object],
         wrap: Callable[[Any, BackgroundLoop], Item] = _unchanged,
+        on_failure: Callable[[], object] = object,
     ) -> None:
+        self._on_failure = on_failure
         self._source = source
         self._take = take
         self._wrap = wrap
@@ -176,10 +182,12 @@ class Reading(Generic[Item]):
             # item can still be put back.
             item = wrap(taken[0], source.loop)
         except StopAsyncIteration:
+            self._on_failure()
             source.loop.check_alive()
             raise StopIteration from None
         except BaseException:
             if taken[0] is not None and taken[0] is not NotImplemented:
                 source.put_back(taken[0])
+            self._on_failure()
             raise
         return item
