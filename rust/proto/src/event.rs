@@ -173,7 +173,13 @@ pub enum Event {
         /// The bytes that the queue holds.
         bytes_max: u64,
     },
-    /// Both sides have finished a stream and consumed all its messages. It has no further events.
+    /// The peer has finished a stream, and acknowledges no more of its messages (W-101).
+    StreamLeft {
+        /// The stream's id.
+        id: u64,
+    },
+    /// Both sides have finished a stream, and each has consumed all its messages or has left it. It
+    /// has no further events.
     StreamClosed {
         /// The stream's id.
         id: u64,

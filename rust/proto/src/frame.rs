@@ -98,6 +98,9 @@ pub const PROGRESS: u8 = 0xc0;
 /// The skippable frame type that permits a stream's reader to acknowledge lazily, or withdraws that.
 pub const LAZY: u8 = 0xc1;
 
+/// The skippable frame type with which a stream's reader makes its acknowledged count final.
+pub const LEAVE: u8 = 0xc2;
+
 /// The 16-byte header of every frame (W-4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {

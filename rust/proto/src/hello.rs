@@ -27,9 +27,12 @@ pub const GOSSIP_ONLY: u64 = 16;
 /// The mark of a connection for gossip that the acceptor may list in place of its dialer (W-98).
 pub const STAND_IN: u64 = 32;
 
-/// The capability bits that this side sets on every connection. It assumes them of every peer, but a
-/// peer of 0.14.0 uses an extension only if it sees the bit.
-const CAPABILITIES: u64 = BYTE_CREDIT | LAZY_ACK | STREAM_REFUSAL | LATE_GOSSIP;
+/// The capability bit of a node that understands the frame LEAVE (W-101).
+pub const STREAM_LEAVE: u64 = 64;
+
+/// The capability bits that this side sets on every connection. It assumes the first four of every
+/// peer, but a peer of 0.14.0 uses an extension only if it sees the bit.
+const CAPABILITIES: u64 = BYTE_CREDIT | LAZY_ACK | STREAM_REFUSAL | LATE_GOSSIP | STREAM_LEAVE;
 
 /// The local node's identity and limits, which it advertises in HELLO.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -36,6 +36,10 @@ pub(crate) struct Stream {
     pub(crate) reset_sent: bool,
     /// Whether the peer's STREAM_END has arrived.
     pub(crate) peer_ended: bool,
+    /// Whether we have sent LEAVE, and so acknowledge nothing more (W-101).
+    pub(crate) left: bool,
+    /// Whether the peer's LEAVE has arrived.
+    pub(crate) peer_left: bool,
     /// The time at which the stream was opened.
     pub(crate) opened_at: Option<Time>,
     /// Whether the local reader has taken all messages and is waiting for more.
@@ -81,10 +85,11 @@ impl Stream {
     }
 
     /// Whether both sides have ended the stream, and each has returned credit for all of the
-    /// other's messages (W-36).
+    /// other's messages or has left (W-36).
     #[must_use]
     pub(crate) fn is_closed(&self) -> bool {
-        let settled = self.sent.is_settled() && self.received.is_settled();
+        let settled =
+            (self.sent.is_settled() || self.peer_left) && (self.received.is_settled() || self.left);
         self.peer_ended && self.end_written && settled
     }
 }

@@ -322,6 +322,7 @@ impl Connection {
         let window = self.settings.limits.stream_window();
         if let Some(stream) = self.streams.get_mut(id)
             && !stream.reset_sent
+            && !stream.left
             && let Some(total) = stream.received.report(window, &mut self.held_locally)
         {
             self.put_credit(0, id, total);

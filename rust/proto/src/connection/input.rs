@@ -8,7 +8,7 @@ use crate::assembly::Key;
 use crate::buffer::Reader;
 use crate::error::{Error, Reason, TRUNCATED};
 use crate::event::{Event, Payload, SendError};
-use crate::frame::{Header, Kind, LAST, LAZY, PREFACE};
+use crate::frame::{Header, Kind, LAST, LAZY, LEAVE, PREFACE};
 use crate::limits::{
     FRAGMENT_BYTES_MAX, FRAME_BODY_BYTES_MAX, HEADER_BYTES, INPUT_BYTES_MAX, PREFACE_BYTES,
 };
@@ -305,6 +305,9 @@ impl Connection {
         match (verdict, Kind::from_wire(frame.header.kind)) {
             (Verdict::Skip, _) if (frame.header.kind, frame.len()) == (LAZY, 1) => {
                 self.handle_lazy(frame)
+            }
+            (Verdict::Skip, _) if (frame.header.kind, frame.len()) == (LEAVE, 0) => {
+                self.handle_leave(frame.header.id, events)
             }
             (Verdict::Skip, _) => {
                 self.handle_skippable(frame);

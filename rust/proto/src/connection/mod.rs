@@ -35,6 +35,7 @@ mod deliver;
 mod drain;
 mod input;
 mod lazy;
+mod leave;
 mod message;
 mod postpone;
 mod progress;

@@ -94,6 +94,7 @@ impl Connection {
         stream.peer_ended = true;
         if !stream.reset_sent {
             events.push(Event::StreamEnd { id });
+            events.extend(stream.peer_left.then_some(Event::StreamLeft { id }));
         }
         self.end_laziness(id);
         self.settle_stream(id);

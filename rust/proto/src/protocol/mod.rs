@@ -539,6 +539,11 @@ impl Codec {
         per_protocol!(self, codec => codec.stream_finish(id), Err(NO_STREAMS), codec.stream_finish(id))
     }
 
+    /// Leaves a finished stream with messages unacknowledged. Returns whether the peer supports that.
+    pub fn stream_leave(&mut self, id: u64) -> bool {
+        self.zt().is_some_and(|codec| codec.stream_leave(id))
+    }
+
     /// Aborts a stream in both directions. `retry` is whether the call is safe to repeat.
     pub fn stream_reset(&mut self, id: u64, code: FaultCode, retry: Retry, text: &str) {
         per_protocol!(self,

@@ -8,6 +8,7 @@ mod bounds;
 mod credit;
 mod draining;
 mod handshake;
+mod leaving;
 mod limits;
 mod messages;
 mod model;
