@@ -77,6 +77,7 @@ async def test_a_stream_handler_that_has_read_to_the_end_outlives_its_client(
                 stream.finish()
                 await working.wait()
             await peer.aclose()
+            stream.close()
         await working.wait()
         while len(server.peers) > 1:
             await server.peers_changed()

@@ -110,6 +110,7 @@ async def test_a_send_refused_for_lack_of_credit_does_not_copy_its_buffer():
                     for _ in range(1_000):
                         send(bytes(60_000))
                 assert min(faults_of_refusal(send) for _ in range(3)) < 16
+            stream.close()
 
 
 @pytest.mark.parametrize(

@@ -207,7 +207,7 @@ async def test_closing_a_node_does_not_stall_the_handlers_of_another(backend, is
 @pytest.mark.parametrize("is_handler", [False, True])
 @pytest.mark.parametrize("has_failed", [False, True])
 def test_close_ignores_an_exception_from_before_the_stream(backend, is_handler, has_failed):
-    counts, ended = [], backend.Event()
+    were_reset, ended = [], backend.Event()
 
     async def read(stream):
         stream.finish()
@@ -220,7 +220,7 @@ def test_close_ignores_an_exception_from_before_the_stream(backend, is_handler, 
         await stream.send(b"x")
         with suppress(zt.HandlerFailure):
             await stream.acknowledged(1)
-        counts.append(stream.acknowledged_count)
+        were_reset.append(stream._is_broken_off)
         stream.close()
         ended.set()
 
@@ -234,4 +234,4 @@ def test_close_ignores_an_exception_from_before_the_stream(backend, is_handler, 
         int("")
     except ValueError:
         backend.run(main)
-    assert counts == [0 if has_failed else 1]
+    assert were_reset == [has_failed]

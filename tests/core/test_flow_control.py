@@ -56,7 +56,7 @@ def test_closing_a_stream_acknowledges_only_fully_processed_messages(backend, wa
             await until(lambda: counts)
 
     backend.run(main)
-    assert counts == [10 if (way, taken) == ("break", 10) else taken - 1]
+    assert counts == [taken - 1]
 
 
 @pytest.mark.parametrize("has_gateway", [False, True])
@@ -195,6 +195,7 @@ async def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(backen
             with pytest.raises(zt.DeadlineExceeded, match=limit.format("stream")):
                 await stream.send(b"late", timeout=0)
             assert stream.sent_count == len(backlog)
+            stream.close()
 
 
 @every_backend

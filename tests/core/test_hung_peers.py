@@ -41,6 +41,7 @@ async def test_an_aborted_stream_does_not_hold_up_a_drain(backend, protocol):
     async with hung(backend, protocol) as (node, peer):
         async with peer.open_stream("t.T/Work") as stream:
             await stream.send(b"never finished")
+            stream.close()
         assert await node.drain(HANG_SECONDS)
 
 
@@ -60,6 +61,7 @@ async def with_finished_stream(_, peer):
     async with peer.open_stream("work") as stream:
         await stream.send(b"unread")
         stream.finish()
+        stream.close()
 
 
 @pytest.mark.slow

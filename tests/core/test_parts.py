@@ -39,6 +39,7 @@ async def stream_ends(backend=TRIO, **settings):
                 yield stream, accepted[0]
             finally:
                 has_ended.set()
+            stream.close()
 
 
 def random_units():

@@ -117,10 +117,29 @@ def test_a_blocking_handler_that_closes_its_stream_keeps_its_error(has_block):
         assert not caught.value.retry_safe
 
 
-async def test_bytes_that_a_stream_handler_returns_in_vain_are_logged_once(caplog):
-    async with pair(TrioBackend()) as (server, peer):
-        server.handle_stream(SUBJECT, lambda _: b"receipt")
-        for _ in range(2):
-            async with peer.open_stream(SUBJECT) as stream:
-                assert [each async for each in stream] == []
-    assert caplog.text.count(f"{SUBJECT!r} returns bytes") == 1
+@pytest.mark.parametrize("protocol", ["zt/1", "grpc"])
+@pytest.mark.parametrize("has_finished", [False, True])
+async def test_returned_bytes_are_the_last_message_unless_the_handler_has_finished(
+    protocol, has_finished
+):
+    async def store(stream):
+        await stream.send(b"accepted")
+        if has_finished:
+            stream.finish()
+        return bytearray(b"receipt")
+
+    async with open_node(TrioBackend(), protocols=("zt/1", "grpc")) as node:
+        node.handle_stream(SUBJECT, store)
+        peer = await node.connect(node.address, protocol=protocol)
+        async with peer.open_stream(SUBJECT) as stream:
+            stream.finish()
+            messages = [each async for each in stream]
+    assert messages == ([b"accepted"] if has_finished else [b"accepted", b"receipt"])
+
+
+@pytest.mark.parametrize(("returned", "messages"), [(b"receipt", [b"receipt"]), (b"", [])])
+def test_a_blocking_handlers_returned_bytes_are_sent_unless_empty(returned, messages):
+    with connected() as (node, peer):
+        node.handle_stream(SUBJECT, lambda _: returned)
+        with peer.open_stream(SUBJECT) as stream:
+            assert list(stream) == messages

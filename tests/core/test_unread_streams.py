@@ -69,6 +69,7 @@ async def test_maximum_size_messages_reach_a_reader_despite_unread_streams(
         server.handle("echo", lambda _: None)
         for _ in range(50):
             unread = await streams.enter_async_context(peer.open_stream("unread"))
+            streams.callback(unread.close)
             with suppress(zt.WouldBlock):
                 unread.send_nowait(bytes(1 << 20))
             while peer.statistics().queue_bytes:

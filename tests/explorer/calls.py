@@ -136,6 +136,8 @@ async def upload(run, target, count=6, *, waits=True):
                 if waits:
                     await stream.acknowledged(count)
                     await anext(stream, None)
+                else:
+                    stream.close()
             finally:
                 run.ledger.acknowledged(items[: stream.acknowledged_count])
 

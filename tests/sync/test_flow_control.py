@@ -56,6 +56,7 @@ def test_stream_sends_time_out_and_stream_handlers_observe_a_drain(perhaps_trace
                 stream.send(b"x", timeout=0.01)
             assert node.drain()
             assert seen.get(timeout=HANG_SECONDS) is True
+            stream.close()
         with pytest.raises(zt.DeadlineExceeded) as raised, peer.open_stream("idle", timeout=0.01):
             pass
         assert raised.value.retry_safe

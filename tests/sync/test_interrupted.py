@@ -155,7 +155,7 @@ def test_parts_that_an_interruption_kept_from_their_reader_are_not_acknowledged(
         node.handle_stream("parts", send)
         with peer.open_stream("parts") as stream:
             stream.finish()
-            interrupt_at_its_result(stream.receive_parts)
+            interrupt_at_its_result(lambda: stream.receive_parts(allocate=lambda n: bytearray(n)))
         assert outcomes.get(timeout=HANG_SECONDS)
 
 

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import functools
 import inspect
-import logging
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from ztransport._buffers import is_buffer
 from ztransport._core.stream import Stream
@@ -25,10 +23,6 @@ StreamHandler: TypeAlias = Callable[[Stream], Payload | Awaitable[Payload | None
 
 _Function = TypeVar("_Function")
 
-_RESULT_DROPPED: Final = (
-    "the stream handler of %r returns bytes, which only gRPC clients get: use stream.send"
-)
-
 
 def _check_callable(handler: _Function) -> _Function:
     if not callable(handler):
@@ -39,25 +33,20 @@ def _check_callable(handler: _Function) -> _Function:
 
 
 def wrap_stream_handler(handler: StreamHandler, node: Any) -> Callable[[Stream], Awaitable[None]]:
-    """Wrap a stream handler, so that bytes which it returns are a gRPC client's last message."""
+    """Wrap a stream handler, so that bytes which it returns are the stream's last message."""
     _check_callable(handler)
-    server, has_warned = weakref.ref(node), False
+    server = weakref.ref(node)
 
     async def serve(stream: Stream) -> None:
-        nonlocal has_warned
         stream._outer_error = sys.exception()
         stream._server = server
         result: Any = handler(stream)
         if result is not None and (inspect.isawaitable(result) or not is_buffer(result)):
             result = await result
-        if result is None or not is_buffer(result):
+        if result is None or not is_buffer(result) or stream._is_finished:
             return
-        if stream.peer.protocol == "grpc":
+        if stream.peer.protocol == "grpc" or memoryview(result).nbytes:
             await stream.send(result)
-        elif not has_warned and memoryview(result).nbytes:
-            has_warned = True
-            with suppress(Exception):  # Log handlers are application code, and may raise.
-                logging.getLogger("ztransport").warning(_RESULT_DROPPED, stream.subject)
 
     return serve
 

@@ -204,7 +204,11 @@ class Stream(StreamMethods):
 
     Iterating yields the peer's messages as `bytes` until the peer finishes. Requesting the next
     message acknowledges the previous ones, so only one thread may read. Exiting the block through
-    an exception, with unread messages, or before either side has finished resets the stream.
+    an exception, with unread messages, or before either side has finished resets the stream. No
+    exit acknowledges a message.
+
+    A block that ends with sending raises unless its messages are acknowledged. After `finish`, it
+    waits for that, for up to 5 seconds without progress.
 
     Without a block, the stream opens when it is first used, and stays open until `close`. One that
     nothing refers to any more is closed, and acknowledges nothing more.

@@ -1,4 +1,8 @@
-"""Streams of the blocking API."""
+"""Streams of the blocking API.
+
+A call that may end at once is tried once in the calling thread, by a native method: no Python code
+may run under the engine's lock. All else is left to the background loop.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +11,15 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Final, Self, TypeVar, overload
 
 import ztransport as awaited
-from ztransport._buffers import listed
+from ztransport._buffers import byte_buffer, checked_view, listed
 from ztransport._core import parts as _parts
 from ztransport._core.parts import PARTS_BYTES_MAX, Unit
-from ztransport._errors import DeadlineExceeded, Error, WouldBlock
+from ztransport._errors import DeadlineExceeded, Error, LimitExceeded, WouldBlock
 from ztransport._types import Metadata, Payload
+from ztransport._ztransport import StreamCore
 from ztransport.config import check_seconds
 from ztransport.sync._loop import BackgroundLoop, OwnTimeout
 from ztransport.sync._loop import timeout as time_limit
@@ -25,11 +30,36 @@ Pairs = Iterable[tuple[str, bytes]]
 
 Item = TypeVar("Item")
 
+_PLAIN: Final = frozenset({bytes, bytearray})
+"""The payloads that the engine reads without running Python code, besides views of bytes."""
+
+
+def _plain(payload: Payload) -> Payload:
+    """Return a payload, or a view of it, that the engine reads without running Python code."""
+    if type(payload) in _PLAIN:
+        return payload
+    view = checked_view(payload)
+    return view if view.format == "B" and view.ndim else byte_buffer(payload)
+
+
+def _are_plain(payloads: Iterable[object]) -> bool:
+    return _PLAIN.issuperset(map(type, payloads))
+
+
+class _NotWhole(Exception):
+    """A message is not a whole, valid unit of parts."""
+
+
+def _split(bytes_max: int, message: bytes, _loop: BackgroundLoop) -> list[bytearray]:
+    if (parts := _parts.split(message, bytes_max)) is None:
+        raise _NotWhole
+    return parts
+
 
 class StreamMethods(Block[awaited.Stream]):
     """All of `Stream` but its ``peer``, whose class opens streams and so imports this module."""
 
-    __slots__ = ("_messages", "_outer_error", "_thread")
+    __slots__ = ("_engine", "_messages", "_outer_error", "_reads_in_loop", "_source", "_thread")
 
     def __init__(self, inner: awaited.Stream, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
@@ -37,22 +67,47 @@ class StreamMethods(Block[awaited.Stream]):
         self._outer_error = sys.exception()
         self._thread = threading.get_ident()
         self._messages: Reading[bytes] | None = None
+        self._engine = inner.peer._engine
+        self._source = Source(inner, self._engine, loop, is_shared=False)
+        # Stays true after an interrupted read in the loop, which may yet put its unit back.
+        self._reads_in_loop = False
 
     def __enter__(self) -> Self:
         """Open the stream at the peer, waiting for a connection if there is none."""
-        self._loop.run(self._inner.__aenter__)
+        if not self._open_directly():
+            self._loop.run(self._inner.__aenter__)
         return self
+
+    def _open_directly(self) -> bool:
+        """Open an untraced ZT/1 stream in this thread, unless that would wait."""
+        inner = self._inner
+        if type(inner) is not awaited.Stream or inner.peer._is_grpc_server:
+            return False
+        try:
+            return self._engine.call(inner._open) is True
+        except LimitExceeded:  # The loop may free a slot.
+            return False
+
+    def _do(self, native: Callable[..., None], *arguments: object) -> None:
+        """Call a native method that never waits."""
+        if self._engine.call(native, *arguments) is NotImplemented:
+            self._loop.do(native, *arguments)
+
+    def _set_pairs(self, native: Callable[..., None], pairs: Metadata | Pairs) -> None:
+        is_plain = type(pairs) is dict and _are_plain(pairs.values())
+        if not is_plain or self._engine.call(native, pairs) is NotImplemented:
+            self._loop.call(native, pairs)
 
     @property
     def _opened(self) -> awaited.Stream:
         """The stream in the background loop, opened now unless that has been done."""
-        if not self._inner._is_opened:
+        if not (self._inner._is_opened or self._open_directly()):
             self._loop.do(self._inner._enter, may_yield=False)
         return self._inner
 
     def _open_nowait(self) -> bool:
         """Open the stream unless that would wait, and return whether it may be used."""
-        if self._inner._is_opened:
+        if self._inner._is_opened or self._open_directly():
             return True
         with suppress(DeadlineExceeded), time_limit(0):
             self._loop.do(self._inner._enter, may_yield=False)
@@ -61,8 +116,20 @@ class StreamMethods(Block[awaited.Stream]):
 
     def _leave(self, error: BaseException | None) -> None:
         self._outer_error = None  # Its traceback may refer to the stream.
-        kind = None if error is None else type(error)
-        self._loop.do_close(self._inner.__aexit__, kind, error, None)
+        if error is not None or self._inner._is_unconfirmed_upload or not self._close_directly():
+            kind = None if error is None else type(error)
+            self._loop.do_close(self._inner.__aexit__, kind, error, None)
+
+    def _close_directly(self) -> bool:
+        """Close the stream in this thread, unless a span, a group or a sink is involved."""
+        inner = self._inner
+        if (
+            type(inner) is not awaited.Stream
+            or hasattr(inner, "_on_end")
+            or hasattr(inner, "_sink")
+        ):
+            return False
+        return self._engine.call(inner._leave) is not NotImplemented
 
     def __iter__(self) -> Self:
         """Iterate over the peer's messages."""
@@ -71,7 +138,7 @@ class StreamMethods(Block[awaited.Stream]):
     def __next__(self) -> bytes:
         """Return the next message. An interrupted call consumes none."""
         if self._messages is None:
-            self._messages = self._reading(self._inner._next)
+            self._messages = self._reading(StreamCore._next.__get__(self._inner))
         return self._messages.__next__()
 
     def batches(self, *, hold: bool = False) -> Iterator[list[bytes]]:
@@ -79,8 +146,8 @@ class StreamMethods(Block[awaited.Stream]):
 
         Args:
             hold: With `True`, only `acknowledge` acknowledges messages, for example once they are
-                stored. The sender continues meanwhile. Closing a stream with held messages resets
-                it. By default, requesting the next list acknowledges the previous one.
+                stored. The sender continues meanwhile. By default, requesting the next list
+                acknowledges the previous one.
 
         Raises:
             ConnectionLost: The connection has ended.
@@ -94,11 +161,11 @@ class StreamMethods(Block[awaited.Stream]):
                 count += len(batch)
                 stream.acknowledge(count)
         """
-        return self._reading(functools.partial(self._inner._batch, hold))
+        return self._reading(functools.partial(StreamCore._batch, self._inner, hold))
 
     def _reading(self, take: Callable[[], Item | None]) -> Reading[Item]:
-        inner = self._opened
-        return Reading(Source(inner, inner.peer._engine, self._loop, is_shared=False), take)
+        """Iterate over the results of ``take``, which bypasses a traced stream's Python methods."""
+        return Reading(self._source, take, on_failure=self._opened._note_read_failed)
 
     @property
     def subject(self) -> str:
@@ -130,7 +197,7 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
         """
-        self._loop.call(self._inner.set_headers, headers)
+        self._set_pairs(self._inner.set_headers, headers)
 
     def set_trailers(self, trailers: Metadata | Pairs) -> None:
         """Set the trailers that a gRPC client gets after the last message.
@@ -141,7 +208,7 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             NotSupported: As for `set_headers`.
         """
-        self._loop.call(self._inner.set_trailers, trailers)
+        self._set_pairs(self._inner.set_trailers, trailers)
 
     def send_headers(self, headers: Metadata | Pairs = ()) -> None:
         """Send these headers, and any that were set before, to a gRPC client now.
@@ -152,7 +219,7 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             NotSupported: As for `set_headers`.
         """
-        self._loop.call(self._inner.send_headers, headers)
+        self._set_pairs(self._inner.send_headers, headers)
 
     def set_compression(self, encoding: str | None) -> None:
         """Compress messages, if the gRPC client accepts that. Call it before the headers are sent.
@@ -164,7 +231,7 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             NotSupported: The caller is not a gRPC client.
         """
-        self._loop.call(self._inner.set_compression, encoding)
+        self._do(self._inner.set_compression, encoding)
 
     @property
     def metadata_pairs(self) -> list[tuple[str, bytes]]:
@@ -183,7 +250,8 @@ class StreamMethods(Block[awaited.Stream]):
 
     def wait_headers(self) -> tuple[tuple[str, bytes], ...]:
         """Wait for a gRPC server's `headers`, and return them. Call it in the thread that reads."""
-        return self._loop.run(self._inner.wait_headers)
+        headers = self._inner.headers
+        return self._loop.run(self._inner.wait_headers) if headers is None else headers
 
     @property
     def sent_count(self) -> int:
@@ -231,6 +299,9 @@ class StreamMethods(Block[awaited.Stream]):
     @property
     def is_draining(self) -> bool:
         """Whether this node has begun its graceful shutdown."""
+        is_draining: bool = self._engine.call(getattr, self._inner, "is_draining")
+        if is_draining is not NotImplemented:
+            return is_draining
         return self._loop.call(lambda: self._inner.is_draining)
 
     def wait_draining(self) -> None:
@@ -278,10 +349,13 @@ class StreamMethods(Block[awaited.Stream]):
         if timeout is not None:
             check_seconds("timeout", timeout)
         inner = self._inner
-        if not inner._is_opened:
+        if not (inner._is_opened or self._open_directly()):
             with nullcontext() if timeout is None else time_limit(max(timeout, 0.0)):
                 self._loop.do(inner._enter, may_yield=False)
-        if inner.peer._engine.call(inner._send, payload) is not True:
+        if (
+            self._engine.call(inner._send, payload if type(payload) is bytes else _plain(payload))
+            is not True
+        ):
             with OwnTimeout(timeout) as left:
                 self._loop.do(inner.send, payload, timeout=left)
 
@@ -296,7 +370,14 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             Error: As for `send`.
         """
-        self._loop.do(self._opened.send_many, listed(payloads))
+        inner, items = self._opened, listed(payloads)
+        sent = (
+            self._engine.call(inner._send_many, items, 0) if _are_plain(items) else NotImplemented
+        )
+        if sent is NotImplemented:
+            self._loop.do(inner.send_many, items)
+        elif sent < len(items):
+            self._loop.do(inner.send_many, items[sent:])
 
     def send_parts(self, parts: Iterable[Payload]) -> None:
         """Send contiguous buffers of any size as one unit, for the peer's `receive_parts`.
@@ -318,14 +399,16 @@ class StreamMethods(Block[awaited.Stream]):
 
             stream.send_parts([b"header", bytes(1_000)])
         """
-        # Consume a generator in the calling thread, because it may block and must not stall the
-        # background loop.
-        items = _parts.listed(parts)
-        del parts
+        unit: bytes | list[bytes | memoryview] = b""
         try:
-            self._loop.run(self._opened.send_parts, items)
-        except Exception:
-            items.clear()  # The traceback holds this list, and must not hold the buffers.
+            unit, inner = _parts.encode(parts), self._opened
+            if type(unit) is not bytes or self._engine.call(inner._send_unit, unit) is not True:
+                self._loop.run(_parts.send, inner, unit)
+        except Exception as error:
+            del parts
+            if isinstance(unit, list):
+                unit.clear()  # The traceback holds this list, and must not hold the buffers.
+            _parts.release_buffers(error)
             raise
 
     @overload
@@ -354,16 +437,32 @@ class StreamMethods(Block[awaited.Stream]):
             ConnectionLost: The connection has ended.
             Error: The peer has reset the stream with this error.
         """
-        unit = Unit(self._opened)
+        _parts.check_arguments(bytes_max, allocate)
+        inner = self._opened
+        if allocate is bytearray and not self._reads_in_loop:
+            take, split = StreamCore._next.__get__(inner), functools.partial(_split, bytes_max)
+            try:
+                return Reading(self._source, take, split, inner._note_read_failed).__next__()
+            except StopIteration:
+                return None
+            except _NotWhole:
+                pass  # The message is unread again.
+        return self._receive_in_loop(bytes_max, allocate)
+
+    def _receive_in_loop(self, bytes_max: int, allocate: Callable[[int], Any]) -> list[Any] | None:
+        unit = Unit(self._inner)
         receive = functools.partial(unit.receive, bytes_max, allocate)
         try:
-            return take_in_loop(self._loop, receive, lambda _: unit.put_back())
+            self._reads_in_loop = True
+            parts = take_in_loop(self._loop, receive, lambda _: unit.put_back())
         except BaseException:
             if allocate is not bytearray:
                 # The loop writes to the program's buffers until it has seen the interruption.
                 with suppress(Error):
                     self._loop.call(lambda: None)
             raise
+        self._reads_in_loop = False
+        return parts
 
     def send_nowait(self, payload: Payload) -> None:
         """Send a message without waiting.
@@ -377,7 +476,7 @@ class StreamMethods(Block[awaited.Stream]):
         """
         if not self._open_nowait():
             raise WouldBlock("the stream has no connection or credit to open: call wait_room")
-        self._loop.do(self._inner.send_nowait, payload)
+        self._do(self._inner.send_nowait, _plain(payload))
 
     def send_many_nowait(self, payloads: Sequence[Payload]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
@@ -392,11 +491,14 @@ class StreamMethods(Block[awaited.Stream]):
         """
         if not self._open_nowait():
             return 0
-        return self._loop.call(self._inner.send_many_nowait, listed(payloads))
+        send, items = self._inner.send_many_nowait, listed(payloads)
+        sent: int = self._engine.call(send, items) if _are_plain(items) else NotImplemented
+        return self._loop.call(send, items) if sent is NotImplemented else sent
 
     def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""
-        self._loop.run(self._opened.wait_room)
+        if self._engine.call(self._opened._has_room) is not True:
+            self._loop.run(self._inner.wait_room)
 
     def acknowledge(self, count: int) -> None:
         """Acknowledge ``count`` messages, counted from the first of the stream.
@@ -410,7 +512,7 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             ConfigurationError: Fewer messages were received.
         """
-        self._loop.do(self._opened.acknowledge, count)
+        self._do(self._opened.acknowledge, count)
 
     def acknowledged(self, count: int) -> None:
         """Wait until the peer has acknowledged the first ``count`` messages.
@@ -421,14 +523,15 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             Closed: The stream has ended with fewer acknowledged.
             ConnectionLost: The connection has ended.
-            Error: The peer has reset the stream with this error.
+            Error: The peer has closed the stream, or reset it with this error.
 
         Example::
 
             stream.send_many([b"one", b"two"])
             stream.acknowledged(stream.sent_count)
         """
-        self._loop.run(self._opened.acknowledged, count)
+        if not 0 <= count <= self._opened.acknowledged_count:
+            self._loop.run(self._opened.acknowledged, count)
 
     def acknowledgements(self) -> Iterator[int]:
         """Iterate over the peer's acknowledged count each time it increases.
@@ -445,19 +548,18 @@ class StreamMethods(Block[awaited.Stream]):
 
     def finish(self) -> None:
         """End this side's direction. The peer can keep sending."""
-        self._loop.do(self._opened.finish)
+        self._do(self._opened._finish)
 
     def close(self) -> None:
         """Close the stream as the end of its block does, also during exception handling.
 
         An exception that was already being handled when the stream was opened does not count.
-        It never waits. Call `finish` first, or messages that are still under way may be lost.
+        It neither waits nor raises: to confirm an upload, call `finish` and `acknowledged` first.
         A finished stream keeps its slot until the handler ends or sends more, so `reset` a watch.
         """
         error = sys.exception()
-        if error is None or error is self._outer_error:
-            self._leave(None)
-            return
+        if error is self._outer_error:
+            error = None
         self._outer_error = None
-        is_own = self._thread == threading.get_ident()
-        self._loop.do_close(self._inner._end, error, is_own)
+        if error is not None or not self._close_directly():
+            self._loop.do_close(self._inner._end, error, self._thread == threading.get_ident())

@@ -76,4 +76,5 @@ class Subscription(Block[awaited.Subscription]):
 
         Unread messages are dropped and counted as ``unroutable``.
         """
-        self._loop.do_close(self._inner.aclose)
+        if self._source.engine.call(self._inner.close) is NotImplemented:
+            self._loop.do_close(self._inner.aclose)

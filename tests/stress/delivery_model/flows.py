@@ -139,7 +139,7 @@ class Direction(Flow):
         self.perhaps_done = 0
         """The most messages that may be acknowledged.
 
-        A reader that exits without an error may also acknowledge the last message that it read.
+        A handler that returns may also acknowledge the last message that it read.
         """
 
     def finish(self):
@@ -181,8 +181,8 @@ class Direction(Flow):
         is_known = self._writer.acknowledged_count >= self.done
         assert is_known, "finished messages were never acknowledged"
 
-    def reader_left(self, has_failed):
-        if not (has_failed or self._holds):
+    def reader_left(self, has_returned):
+        if has_returned and not self._holds:
             self.perhaps_done = self.received
         self.wait_for_count()
 
@@ -230,6 +230,7 @@ class Stream:
     def __init__(self, backend, peer, accepted, readings, window_count):
         self._block = backend.entered(backend.call(peer.open_stream, "publish"))
         opener = self._block.__enter__()
+        self._close_opener = functools.partial(backend.call, opener.close)
         handler, end_handler = accepted.get(timeout=HANG_SECONDS)
         self._exits = {0: self._leave_block, 1: end_handler}
         self.directions = (
@@ -249,7 +250,7 @@ class Stream:
         written, read = self.directions[side], self.directions[1 - side]
         had_finished = written.is_finished and not written.is_sending
         self._exits.pop(side)(WorkerFailed() if has_failed else None)
-        read.reader_left(has_failed)
+        read.reader_left(has_returned=side == 1 and not has_failed)
         # Behind a gateway, the stream's reset may queue behind unread messages. So the writer waits
         # for the reset here only on a direct connection, and otherwise after those have been read.
         if is_direct:
@@ -263,4 +264,6 @@ class Stream:
             self._exits.popitem()[1](None)
 
     def _leave_block(self, error):
+        if error is None:
+            self._close_opener()  # The end of an upload's block would wait for the model's reader.
         self._block.__exit__(error and type(error), error, None)

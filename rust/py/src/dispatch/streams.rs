@@ -61,6 +61,7 @@ pub(crate) fn accept(
         .call1((peer_handle, &route.subject, opening.payload))?;
     let stream = made.cast_into::<StreamCore>()?;
     stream.get().begin(key);
+    stream.get().state.lock().is_served = true;
     if let Some(block) = opening.metadata {
         stream.get().received_metadata.get_or_init(|| block);
     }
@@ -130,6 +131,9 @@ pub(crate) fn handle(
     match event {
         Event::StreamEnd { id } => deliver(engine, (connection, id), is_behind, |stream| {
             stream.get().end_received(stream.py())
+        }),
+        Event::StreamLeft { id } => deliver(engine, (connection, id), is_behind, |stream| {
+            stream.get().leave_received(stream.py())
         }),
         Event::StreamCredit { id } => {
             with(engine, (connection, id), |stream| stream.wake_senders(py))
@@ -225,10 +229,13 @@ fn apply(
     }
 }
 
-/// Ends a stream that both sides have finished, and whose messages the peer has all consumed.
+/// Ends a stream that both sides have finished, and whose messages the peer has all consumed, unless
+/// it has left.
 fn complete(stream: &Bound<'_, StreamCore>) -> PyResult<()> {
-    let sent = stream.get().state.lock().sent;
-    acknowledge(stream, sent)?;
+    if let Some(sent) = (stream.get().state).with(|state| (!state.peer_left).then_some(state.sent))
+    {
+        acknowledge(stream, sent)?;
+    }
     stream.get().wake_acknowledged(stream.py(), u64::MAX)?;
     stream.get().completed(stream.py())
 }

@@ -53,6 +53,7 @@ pub(crate) fn retain(stream: &Bound<'_, StreamCore>) -> PyResult<Option<bool>> {
         Some(_) => {}
     }
     Ok(own.state.with(|state| {
+        state.followed = state.sent;
         if state.finished && state.sent > 0 {
             state.ledger.hold(); // Discarding the handler's messages must not acknowledge these.
         }

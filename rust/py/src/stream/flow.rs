@@ -1,4 +1,4 @@
-//! Sending, reading, acknowledging and closing on a stream, and waking the tasks that wait for
+//! Sending, reading, acknowledging and resetting on a stream, and waking the tasks that wait for
 //! each.
 
 use std::iter::once;
@@ -60,6 +60,9 @@ impl StreamCore {
                     let kept = is_replayed.then(|| body.clone());
                     state.note_sent(core.engine.stream_send(connection, id, body), kept)?;
                     *count += 1;
+                }
+                if (state.reader).is_some_and(|token| core.waiters.get(token).is_some()) {
+                    state.followed = state.sent; // Another task is reading.
                 }
                 Ok(())
             });
@@ -133,6 +136,7 @@ impl StreamCore {
         self.engine().check_caller(py)?;
         let (taken, error, progress) = self.state.with(|state| {
             state.ledger.finish();
+            state.followed = state.sent;
             let taken = take(state);
             let error = taken.is_none().then(|| state.read_error()).flatten();
             (taken, error, state.key.zip(state.ledger.progress()))
@@ -190,44 +194,6 @@ impl StreamCore {
             }
         })?;
         self.wake_senders(py)
-    }
-
-    /// Closes the stream when the application is done with it. A graceful close acknowledges the
-    /// last message taken. After an exception, or with work left unfinished, the stream is reset
-    /// instead.
-    pub(crate) fn leave(&self, py: Python<'_>, has_failed: bool) -> PyResult<()> {
-        self.engine().check_caller(py)?;
-        if std::mem::replace(&mut self.state.lock().left, true) {
-            return Ok(());
-        }
-        if !has_failed && self.state.lock().ended {
-            self.finish_sending(py)?;
-        }
-        let unfinished = self.state.with(|state| {
-            // A call to a gRPC server that is still running is cancelled when the application
-            // closes the stream, because the server may never send anything again.
-            let is_running_call = state.outbound.is_some() && !state.ended;
-            if has_failed || !state.finished || is_running_call {
-                Some("the peer has left the stream")
-            } else if !state.chunks.is_empty() || state.ledger.is_holding() {
-                Some("the peer has left the stream without processing all messages")
-            } else {
-                state.ledger.finish();
-                None
-            }
-        });
-        if let Some(text) = unfinished {
-            let code = match has_failed {
-                true => FaultCode::Aborted,
-                false => FaultCode::Cancelled,
-            };
-            return self.reset(py, &Fault::new(code, Retry::Unknown, text));
-        }
-        self.wake_reader(py)?;
-        self.advance(py)?;
-        // Grant credit, so that a peer that is blocked can send its next message. When that
-        // arrives, we reset the stream, which shows the peer that nobody reads it.
-        self.report_demand(py)
     }
 
     /// Wakes all tasks that wait on a failed stream: for acknowledgements, credit and messages.
@@ -339,8 +305,7 @@ impl StreamJob for Py<StreamCore> {
     }
 
     fn finish(&self, py: Python<'_>) -> PyResult<()> {
-        self.get().finish_sending(py)?;
-        self.get().leave(py, false)
+        self.get().end_handler(py)
     }
 
     /// Resets the stream with the fault that the caller of a request would get for this exception.

@@ -3,6 +3,7 @@
 mod dropped;
 mod flow;
 mod forward;
+mod leave;
 pub(crate) mod outbound;
 pub(crate) mod state;
 pub(crate) mod table;
@@ -28,6 +29,7 @@ use crate::routing::node::NodeEntry;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::senders::Flow;
+use crate::stream::leave::Exit;
 use crate::stream::state::{Outbound, StreamCore, StreamError};
 use crate::stream::table::StreamRef;
 
@@ -192,7 +194,9 @@ impl StreamCore {
         }
         let first = has_payload.then(|| convert::body_of_bytes(self.payload.bind(py)));
         let outbound = || Box::new(Outbound::new(first));
-        self.state.lock().outbound.get_or_insert_with(outbound);
+        let mut state = self.state.lock();
+        state.outbound.get_or_insert_with(outbound);
+        state.followed = state.followed.max(has_payload.into()); // It makes no upload.
         Ok(())
     }
 
@@ -246,6 +250,24 @@ impl StreamCore {
     fn _is_closed(&self) -> bool {
         let state = self.state.lock();
         state.left || state.failure.is_some() || (state.finished && state.ended)
+    }
+
+    /// Whether this side has finished sending.
+    #[getter]
+    fn _is_finished(&self) -> bool {
+        self.state.lock().finished
+    }
+
+    /// Whether the peer has closed the stream with messages unacknowledged, and without a reset.
+    #[getter]
+    fn _has_peer_left(&self) -> bool {
+        self.state.lock().peer_left
+    }
+
+    /// Whether this side has opened the stream, and not looked for the outcome of its last messages.
+    #[getter]
+    fn _is_unconfirmed_upload(&self) -> bool {
+        self.state.lock().is_unconfirmed_upload()
     }
 
     /// Whether this node has begun its graceful shutdown.
@@ -304,6 +326,23 @@ impl StreamCore {
     fn _send(&self, payload: &Bound<'_, PyAny>) -> PyResult<Option<bool>> {
         let may_send = self.may_send(payload, true)?;
         may_send.then(|| self.send(payload, true)).transpose()
+    }
+
+    /// Like `_send`, for a whole unit of parts, which must not overtake or split other units.
+    fn _send_unit(&self, message: &Bound<'_, PyAny>) -> PyResult<bool> {
+        let is_next = !self.state.lock().has_part_senders;
+        Ok(is_next && self._send(message)? == Some(true))
+    }
+
+    /// Records whether a task sends a unit of parts, or waits to.
+    fn _note_part_senders(&self, has_any: bool) {
+        self.state.lock().has_part_senders = has_any;
+    }
+
+    /// Whether a sender may go on without waiting. Raises the error of a send if none can.
+    fn _has_room(&self, py: Python<'_>) -> PyResult<bool> {
+        self.check_open(py)?;
+        (self.engine()).with(py, |core| core.senders.take_turn(&self.flow(), None))
     }
 
     /// Sends `payloads` from index `start` until the task must wait for credit or yield to the
@@ -495,7 +534,13 @@ impl StreamCore {
     /// Returns a waiter that completes when the peer has acknowledged `count` messages; `None` if
     /// it already has.
     fn _acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<Option<Py<Waiter>>> {
-        if self.state.lock().acknowledged >= count {
+        let is_reached = self.state.with(|state| {
+            if count >= state.sent {
+                state.followed = state.sent;
+            }
+            state.acknowledged >= count
+        });
+        if is_reached {
             return Ok(None);
         }
         let failure = self.state.lock().acknowledgement_error();
@@ -512,12 +557,17 @@ impl StreamCore {
     /// Closes the stream normally. If this side is finished, the stream stays open until the peer
     /// ends it or sends more.
     fn _leave(&self, py: Python<'_>) -> PyResult<()> {
-        self.leave(py, false)
+        self.leave(py, Exit::Normal)
     }
 
-    /// Closes the stream after an exception, without acknowledging the last message taken.
+    /// Closes a forwarded stream as the reader at the next hop has: without a reset, if possible.
+    fn _forward_leave(&self, py: Python<'_>) -> PyResult<()> {
+        self.leave(py, Exit::Forwarded)
+    }
+
+    /// Resets the stream after an exception.
     fn _abort(&self, py: Python<'_>) -> PyResult<()> {
-        self.leave(py, true)
+        self.leave(py, Exit::Failed)
     }
 
     /// Whether the stream still needs closing if it is dropped. Any thread may read this.
@@ -574,7 +624,10 @@ impl StreamCore {
 
     /// Closes a dropped stream, and resets it unless its work is complete.
     fn _release(&self, py: Python<'_>) -> PyResult<()> {
-        self.leave(py, !self.is_complete())
+        match self.is_complete() {
+            true => self.leave(py, Exit::Normal),
+            false => self.leave(py, Exit::Failed),
+        }
     }
 
     /// Abort the stream.

@@ -24,6 +24,8 @@ use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::senders::Flow;
 
+pub(crate) const UNPROCESSED: &str = "the peer has left the stream without processing all messages";
+
 #[derive(Default)]
 pub(crate) struct State {
     /// The stream's connection and its id there; `None` until it is open.
@@ -36,6 +38,10 @@ pub(crate) struct State {
     pub(crate) finished: bool,
     /// Whether the application has closed the stream. A message that arrives afterwards resets it.
     pub(crate) left: bool,
+    /// Whether the peer has closed the stream without acknowledging all messages (W-101).
+    pub(crate) peer_left: bool,
+    /// Whether the peer has opened the stream, so that a handler here serves it.
+    pub(crate) is_served: bool,
     pub(crate) failure: Option<StreamError>,
     /// A reset that waits in the backlog. Senders get it at once, but it becomes the `failure` only
     /// after the messages that came before it.
@@ -44,6 +50,11 @@ pub(crate) struct State {
     pub(crate) is_failure_raised: bool,
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
+    /// The value of `sent` when the application last looked for the outcome of its messages: by
+    /// reading, or by waiting for the acknowledgement of all.
+    pub(crate) followed: u64,
+    /// Whether a task sends a unit of parts, or waits to.
+    pub(crate) has_part_senders: bool,
     pub(crate) reader: Option<u64>,
     /// The stream to which `reader` forwards messages. The reference is weak, because the garbage
     /// collector cannot see it, and two streams may forward to each other.
@@ -204,7 +215,18 @@ impl State {
     /// Returns the error for awaiting a further acknowledgement; `None` if one may still arrive.
     pub(crate) fn acknowledgement_error(&mut self) -> Option<StreamError> {
         let is_complete = self.finished && self.ended && self.acknowledged >= self.sent;
-        (self.report_failure()).or(is_complete.then_some(StreamError::Finished))
+        let left = || StreamError::Reset(FaultCode::Cancelled, Retry::Unknown, UNPROCESSED.into());
+        (self.report_failure())
+            .or(is_complete.then_some(StreamError::Finished))
+            .or_else(|| self.peer_left.then(left))
+    }
+
+    /// Whether the application has opened this stream and sent messages whose outcome it neither
+    /// knows nor has looked for.
+    pub(crate) fn is_unconfirmed_upload(&self) -> bool {
+        let is_given_up = self.left || matches!(self.failure, Some(StreamError::Closed));
+        self.sent > self.acknowledged.max(self.followed)
+            && !(self.is_served || is_given_up || self.is_failure_raised)
     }
 
     /// Returns the stream's failure, if any, and records that the application has seen it.
