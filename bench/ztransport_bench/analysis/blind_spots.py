@@ -20,13 +20,8 @@ OTHER_CLOCKS = "other clocks"
 UNEQUAL_SIDES = "unequal sides"
 
 
-def find(
-    runs: tuple[Run, Run],
-    judged: Sequence[Change],
-    threshold: float,
-    conclusion: pair_analysis.Conclusion | None,
-) -> Iterator[str]:
-    """Yield each blind spot. `conclusion` is that of `--before`, if the runs are its sides."""
+def find(runs: tuple[Run, Run], judged: Sequence[Change], threshold: float) -> Iterator[str]:
+    """Yield each blind spot of the changes that are `judged`."""
     a, b = runs
     if not judged:
         yield NOTHING_JUDGED
@@ -42,7 +37,7 @@ def find(
         yield OTHER_CONCURRENCY
     if any(has_other_clocks(runs, change) for change in judged):
         yield OTHER_CLOCKS
-    if conclusion and conclusion.may_hide_loss:
+    if pair_analysis.are_paired(a, b) and pair_analysis.may_hide_loss(runs, judged, threshold):
         yield UNEQUAL_SIDES
 
 
