@@ -24,6 +24,7 @@ async def billing(address: str) -> None:
             async for order in orders:  # Asking for the next order acknowledges this one.
                 print(order.offset, order.payload)
                 if order.payload == b"coffee":
+                    orders.acknowledge()  # Leaving the block does not.
                     break
 
 

@@ -51,6 +51,7 @@ async def test_unsubscribing_spares_another_reader_of_the_same_process(order, ca
         await view.__aexit__(None, None, None)
         async with subscribe(peer, "jobs") as jobs:
             assert (await anext(jobs)).offset == 0
+            jobs.acknowledge()
     assert caplog.messages == []
 
 
@@ -118,6 +119,6 @@ async def test_what_a_slow_subscriber_lacks_at_exit_is_logged_as_lost(grace, cap
             await broker.drain(0)
             await until(lambda: partition.subscribers_count == 1)
         await roles.take(jobs, 1)
-        jobs._reader.acknowledge()
+        jobs.acknowledge()
         await peer.request("epoch", b"")
     assert caplog.messages == ["3 undelivered messages are lost"]

@@ -449,7 +449,7 @@ async def test_topics_that_only_subscribers_used_do_not_count_towards_topics_max
         for number in range(4):
             async with peer.open_stream("subscribe", b"typo-%d" % number) as stream:
                 assert await roles.offset_of(stream) == 0
-            await until(lambda: not list(topics))
+            await until(lambda: not any(one.subscribers_count for one in topics))
         for name in (b"orders", b"bills"):
             await peer.request("publish", b"1", metadata={"topic": name})
         with pytest.raises(zt.LimitExceeded, match="topics_max"):

@@ -147,13 +147,11 @@ async def test_a_late_start_reports_a_gap_only_if_others_have_consumed_since_the
 @both_kinds
 @pytest.mark.parametrize(
     ("reason", "expected"),
-    [("kept", [b"first"]), ("evicted", [None, b"last"]), ("old broker", [None, b"first"])],
+    [("kept", [b"first"]), ("evicted", [1, b"last"])],
 )
 async def test_a_late_restart_reports_no_gap_if_the_broker_confirms_its_place(
-    partition, reason, expected, clock, monkeypatch
+    partition, reason, expected, clock
 ):
-    if reason == "old broker":
-        monkeypatch.setattr(wire, "AGE_KEY", "unknown to the broker")
     async with roles.broker(topics := Topics()) as broker, linked(broker.node.address) as link:
         topics._tidy()
         queue = read_by_another(topics, b"earlier")
@@ -220,17 +218,19 @@ async def test_a_stored_position_still_waits_for_a_partition_that_it_never_reach
 
 async def test_many_partitions_may_take_longer_to_open_but_only_while_they_are_read(clock):
     async def accept_slowly(stream):
-        clock.now += 0.5 if stream.metadata["partition"] == b"0" else 0
+        clock.now += 0.5 if stream.metadata["partition"] == b"1" else 0
         await broker._subscribe(stream)
 
-    async with roles.served(topics := Topics(partitions=64)) as (broker, peer):
+    async with roles.broker(topics := Topics(partitions=64)) as broker:
         broker.node.handle_stream("subscribe", accept_slowly)
         topics._tidy()
-        for partition, gaps in (("all", []), (0, [None])):
+        for partition, gaps in (("all", []), (1, [None])):
             await until(lambda: not any(one.subscribers_count for one in topics))
-            topics.partition(b"jobs", {}).release_places("a test")
-            read_by_another(topics, b"first").append([b"last"])
-            async with starting(peer, partition) as seen:
+            read_by_another(topics, b"first", 1).append([b"last"])
+            async with (
+                roles.client(broker.node.address, f"reader of {partition}") as peer,
+                starting(peer, partition) as seen,
+            ):
                 pass
             assert seen[:-1] == gaps
 

@@ -33,9 +33,7 @@ class Site:
             opening = roles.broker(self.topics, limits=LIMITS)
         else:
             addresses = [one.address for one in self.brokers[: self._rng.randint(1, 3)]]
-            opening = roles.gateway(
-                *addresses, partitions=self._rng.choice([3, 4, 12]), limits=LIMITS
-            )
+            opening = roles.gateway(*addresses, partitions=12, limits=LIMITS)
         earlier = self._stops.get(link, trio.Event())
         link.server, self._stops[link] = await self._nursery.start(self._serve, opening)
         earlier.set()

@@ -63,14 +63,12 @@ async def lose_a_subscriber(broker, address, ending="lost"):
 
 @pytest.mark.parametrize("is_direct", [True, False])
 @pytest.mark.parametrize("ending", ["lost", "raised", "cancelled", "closed", "finished", "left"])
-async def test_a_subscriber_keeps_its_offset_after_a_failure_but_not_after_unsubscribing(
-    is_direct, ending
-):
+async def test_a_subscriber_keeps_its_offset_unless_it_finishes(is_direct, ending):
     async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
         addresses = [broker.node.address, gateway.node.address]
         partition = await lose_a_subscriber(broker, addresses[not is_direct], ending)
         assert await consume_all(addresses[0], "new") == (5, [])
-        expected = (0, FIVE) if ending in {"lost", "raised", "cancelled"} else (5, [])
+        expected = (5, []) if ending == "finished" else (0, FIVE)
         assert await consume_all(addresses[is_direct], "slow") == expected
         await until(lambda: len(partition) == 0)
 
@@ -98,25 +96,29 @@ def test_a_disconnected_subscribers_offset_expires_after_the_grace_period_and_is
             assert len(partition) == 5
             clock.jump(0.2)
             await until(lambda: len(partition) == 0)
+            with pytest.raises(zt.Rejected, match="5 messages of partition 0 of 'jobs' were"):
+                await consume_all(broker.node.address, "slow")
             assert await consume_all(broker.node.address, "slow") == (5, [])
 
     trio.run(main, clock=clock)
     assert "'slow' loses its place in partition 0 of 'jobs' and misses 5 messages" in caplog.text
 
 
-async def test_a_lost_subscribers_offset_survives_a_broker_restart_and_delays_no_shutdown():
+async def test_a_lost_subscribers_offset_survives_a_broker_restart():
     topics = Topics()
-    async with roles.broker(topics, drain_timeout=3_600) as broker:
+    async with roles.broker(topics) as broker:
         await lose_a_subscriber(broker, broker.node.address)
     async with roles.broker(topics) as broker:
         assert await consume_all(broker.node.address, "slow") == (0, FIVE)
 
 
 @pytest.mark.parametrize("limit", [{"queue_messages_max": 5}, {"queue_bytes_max": 5}])
-async def test_an_absent_subscribers_backlog_is_dropped_before_publishers_are_refused(limit):
-    async with roles.served(Topics(**limit)) as (broker, peer):
+async def test_without_a_hold_an_absent_subscribers_backlog_gives_way_to_publishers(limit):
+    async with roles.served(Topics(**limit), subscriber_hold=0) as (broker, peer):
         await lose_a_subscriber(broker, broker.node.address)
         await roles.publish(peer, b"jobs", FIVE)
+        with pytest.raises(zt.Rejected, match="were dropped"):
+            await consume_all(broker.node.address, "slow")
         assert await consume_all(broker.node.address, "slow") == (5, FIVE)
 
 

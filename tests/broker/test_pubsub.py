@@ -52,7 +52,7 @@ async def test_messages_arrive_with_their_offsets_in_their_partition(is_direct):
 
 
 @both_routes
-@pytest.mark.parametrize("ending", ["left", "raised", "unsubscribed"])
+@pytest.mark.parametrize("ending", ["left", "acknowledged", "raised", "unsubscribed"])
 async def test_a_subscriber_keeps_its_place_unless_it_unsubscribes(is_direct, ending):
     async with served(is_direct) as (partition, peer):
         with partition.subscribe() as other:
@@ -61,6 +61,8 @@ async def test_a_subscriber_keeps_its_place_unless_it_unsubscribes(is_direct, en
                     partition.append(FIVE)
                     partition.acknowledge(other, 5)
                     await take(jobs, 2)
+                    if ending == "acknowledged":
+                        jobs.acknowledge()
                     if ending == "raised":
                         raise KeyError
                     if ending == "unsubscribed":
@@ -68,8 +70,31 @@ async def test_a_subscriber_keeps_its_place_unless_it_unsubscribes(is_direct, en
                         assert [job async for job in jobs] == []
             partition.append([b"new"])
             async with subscribe(peer, "jobs") as jobs:
-                expected = {"left": 2, "raised": 1, "unsubscribed": 5}[ending]
+                expected = {"left": 1, "acknowledged": 2, "raised": 1, "unsubscribed": 5}[ending]
                 assert (await anext(jobs)).offset == expected
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+@pytest.mark.parametrize("ending", ["left", "acknowledged", "waiting", "raised", "unsubscribed"])
+async def test_only_a_block_that_ends_normally_with_an_open_message_logs_that(
+    ending, partitions, caplog
+):
+    async with roles.served(Topics(partitions=partitions)) as (_, peer):
+        await publish(peer, "jobs", b"")
+        with suppress(KeyError):
+            async with subscribe(peer, "jobs") as jobs:
+                await anext(jobs)
+                if ending == "acknowledged":
+                    jobs.acknowledge()
+                elif ending == "waiting":
+                    with trio.move_on_after(0):
+                        await anext(jobs)
+                elif ending == "raised":
+                    raise KeyError
+                elif ending == "unsubscribed":
+                    await jobs.unsubscribe()
+    is_logged = ["offset 0 of 'jobs'" in one and "acknowledge()" in one for one in caplog.messages]
+    assert is_logged == [True] * (ending == "left")
 
 
 @both_routes
@@ -145,7 +170,7 @@ async def test_a_stored_position_shows_how_many_messages_a_full_queue_has_droppe
     async def on_gap(missed):
         gaps.append(missed)
 
-    async with served(True, Topics(queue_messages_max=5)) as (partition, peer):
+    async with served(True, Topics(queue_messages_max=5), subscriber_hold=0) as (partition, peer):
         with partition.subscribe() as other:
             partition.append(FIVE)
             partition.acknowledge(other, 5)
@@ -206,7 +231,7 @@ async def test_invalid_arguments_and_a_closed_peer_are_raised_and_not_retried():
         for kind, topic, options in (
             (zt.Rejected, "", {}),
             (zt.Rejected, "jobs", {"partition": 1}),
-            (zt.ConfigurationError, "jobs", {"partition": 0, "key": "k"}),
+            (zt.ConfigurationError, "jobs", {"key": "k"}),
             (zt.ConfigurationError, "jobs", {"position": b"3"}),
         ):
             with pytest.raises(kind):

@@ -42,11 +42,14 @@ def test_an_overlapping_deploy_replays_nothing_later_and_its_place_expires(caplo
                 async with subscribe(old, "jobs") as first, subscribe(later[0], "jobs") as second:
                     partition.append(FIVE)
                     assert await offsets(first, 2) == (await offsets(second, 5))[:2]
+                    first.acknowledge()
+                    second.acknowledge()
                 for peer in later:
                     await until(lambda: not partition.subscribers_count)
                     partition.append([b"new"])
                     async with subscribe(peer, "jobs") as jobs:
                         assert await offsets(jobs, 1) == [partition.end - 1]
+                        jobs.acknowledge()
                 await until(lambda: not partition.subscribers_count)
             for _ in range(11):
                 assert partition.begin == 2
@@ -90,7 +93,7 @@ def test_after_a_gateways_stop_no_limit_takes_a_place_for_five_seconds(limit, mo
 
     def press(partition):
         if limit == "topics":
-            with suppress(zt.LimitExceeded):
+            with suppress(zt.Overloaded):
                 topics.partition(b"other", {})
         elif limit == "subscriptions":
             with partition.subscribe(), partition.subscribe():
@@ -100,7 +103,7 @@ def test_after_a_gateways_stop_no_limit_takes_a_place_for_five_seconds(limit, mo
 
     async def main():
         async with (
-            roles.broker(topics) as broker,
+            roles.broker(topics, subscriber_hold=0) as broker,
             roles.gateway(broker.node.address) as gateway,
             roles.client(gateway.node.address) as peer,
             subscribe(peer, "jobs"),

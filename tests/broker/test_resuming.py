@@ -103,7 +103,7 @@ def test_a_stalled_subscriber_is_cut_off_only_while_the_queue_is_full_and_that_i
 @pytest.mark.parametrize("limit", ["queue_full", "subscriptions_max", "topics_max"])
 async def test_a_place_that_a_limit_takes_away_is_logged_and_counted(limit, caplog):
     topics = Topics(queue_messages_max=5, subscriptions_max=2, topics_max=1)
-    async with roles.broker(topics) as broker:
+    async with roles.broker(topics, subscriber_hold=0) as broker:
         with topics.using(b"jobs", {}) as partition:
             with partition.subscribe("absent"):
                 pass
@@ -203,7 +203,7 @@ async def test_consumed_messages_yield_to_publishers_and_to_new_topics(limit):
 
 
 async def test_a_gateway_starts_unless_every_broker_is_refused(caplog):
-    async with roles.broker() as good, roles.broker(cluster="another") as bad:
+    async with roles.broker(Topics(partitions=2)) as good, roles.broker(cluster="another") as bad:
         addresses = good.node.address, bad.node.address
         async with roles.gateway(*addresses, partitions=2) as gateway:
             assert isinstance(gateway.brokers.away[1], zt.WrongCluster)

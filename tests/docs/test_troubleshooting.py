@@ -445,6 +445,13 @@ async def subscriber_missed(seen):
         position = (await anext(orders)).position
     async with roles.served() as (_, peer), subscribe(peer, "orders", position=position):
         pass
+    async with roles.served(topics := Topics()) as (_, peer):
+        topics._tidy()
+        with (queue := topics.partition(b"orders", {})).subscribe() as other:
+            queue.acknowledge(other, queue.append([b"tea"] * 3))
+        with seen.raises(zt.Rejected):
+            async with subscribe(peer, "orders", position=position):
+                pass
 
 
 @section("A call is denied", SLOW)

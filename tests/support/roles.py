@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import ztransport as zt
+from ztransport._broker.storage.holds import HoldTime
 from ztransport.broker import OFFSET, Broker, open_broker
 from ztransport.gateway import Gateway, open_gateway
 from ztransport.topics import Topics
@@ -19,10 +20,16 @@ LOOPBACK = "127.0.0.1:0"
 async def broker(
     topics: Topics | None = None, address: str = LOOPBACK, **settings: Any
 ) -> AsyncIterator[Broker]:
-    """Open a plaintext broker; `settings` go to `open_broker`."""
+    """Open a plaintext broker, whose exit waits for no absent subscriber.
+
+    `settings` go to `open_broker`.
+    """
     chosen: dict[str, Any] = {"cluster": CLUSTER, "node_id": "broker", "tls": None, **settings}
     async with open_broker(address, topics=topics, **chosen) as opened:
-        yield opened
+        try:
+            yield opened
+        finally:
+            opened.topics._set_hold(HoldTime())
 
 
 @asynccontextmanager

@@ -15,15 +15,14 @@ class Delegation:
     Without any, every peer counts as a gateway, unless the server ``is_strict``.
     """
 
-    def __init__(self, gateways: Iterable[str], *, is_strict: bool) -> None:
-        is_list = isinstance(gateways, Iterable) and not isinstance(gateways, str)
-        patterns = tuple(gateways) if is_list else ()
-        if not (is_list and all(isinstance(one, str) and one for one in patterns)):
+    def __init__(self, gateways: object, *, is_strict: bool) -> None:
+        patterns = tuple(gateways) if isinstance(gateways, Iterable) else (None,)
+        if isinstance(gateways, str) or not all(isinstance(one, str) and one for one in patterns):
             raise zt.ConfigurationError(
                 f"gateways must be a list of node ids or patterns, not {gateways!r}:"
                 ' write gateways=["gate-*"]'
             )
-        self._patterns = patterns or (() if is_strict else ("*",))
+        self._patterns = tuple(map(str, patterns)) or (() if is_strict else ("*",))
 
     def name_of(self, stream: zt.Stream) -> str | None:
         """Return the node id of a stream's subscriber. Raises `NotAuthorized` for a false claim."""

@@ -1,6 +1,6 @@
 """The texts by which clients and servers recognise each other's errors.
 
-An error crosses a connection only as a class and a text. Released nodes send and match these, so
+An error crosses a connection only as a class and a text. Nodes of other releases match these, so
 they must not change. Add no further one: a program's own errors may have any wording.
 """
 

@@ -55,6 +55,9 @@ class Reports:
         """For how many consecutive sweeps each process has shared its name and a partition."""
         self._shared_names: set[str] = set()
         self._topics, self._memory = Throttle(REPEAT_SECONDS), Throttle(REPEAT_SECONDS)
+        self._waits = Throttle(REPEAT_SECONDS)
+        self._waited_for: set[str | None] = set()
+        """The names that `publishers_wait` has logged in the current interval."""
 
     def place_lost(self, name: str | None, partition: str, missed: int, reason: str) -> None:
         """Report a lost place. ``reason`` is a limit's label, or any other text."""
@@ -62,6 +65,20 @@ class Reports:
             text = "the absent subscriber %r loses its place in %s and misses %d messages: %s"
             _logger.warning(text, name, partition, missed, _LOSSES.get(reason, reason))
         self.losses[reason if reason in _LOSSES else "other"] += 1
+
+    def publishers_wait(self, name: str | None, partition: str, *, is_declared: bool) -> None:
+        """Warn, once a minute for each name, that a limit refuses publishers on its account."""
+        if self._waits.allows():
+            self._waited_for.clear()
+        if name not in self._waited_for:
+            self._waited_for.add(name)
+            _logger.warning(
+                "publishers wait for the absent subscriber %r of %s: start it. If it will not"
+                " return, subscribe with its node_id and call unsubscribe()%s",
+                name,
+                partition,
+                ", and remove its declaration" if is_declared else "",
+            )
 
     def held(self, sizes: Mapping[str | None, int]) -> None:
         """Warn of each absent subscriber whose bytes have newly passed `HELD_BYTES_MAX`."""

@@ -15,7 +15,7 @@ PARTITIONS: Final = Struct("<I")
 AGE: Final = Struct("<d")
 """The seconds since others last consumed a message that a new stream skips, or infinity.
 
-For a declared subscriber that has lost its place, it is minus the number of skipped messages.
+For a subscriber that has lost its place, it is minus the number of dropped messages.
 """
 
 AGE_KEY: Final = "with_age"
@@ -29,11 +29,31 @@ SUBSCRIBER_KEY: Final = "subscriber_node_id"
 LATE_KEY: Final = "subscriber_late"
 """Marks the first stream to a partition that was unreachable when its subscription began."""
 
+GAPS_KEY: Final = "subscriber_gaps"
+"""Marks a reader that acknowledges the first message once it has reported its gap. The value has
+the words `RAISES` and `RESUMES`, if they apply.
+"""
+
+RAISES: Final = b"raises"
+"""The subscriber has no ``on_gap``."""
+
+RESUMES: Final = b"resumes"
+"""The position is where this reader has stopped, and not one that a program has stored."""
+
+GATEWAY_KEY: Final = "gateway_token"
+"""A gateway's number of partitions, and a token by which a broker finds the layout of a stream."""
+
 PARTITIONS_QUERY: Final = {"partition": b"all", PARTITIONS_KEY: b""}
 """The metadata of a ``subscribe`` stream that only asks for the number of partitions."""
 
 BAD_REQUEST: Final = 1
 """The rejection code for an invalid topic, partition, position or layout."""
+
+DROPPED: Final = 2
+"""The rejection code for a subscriber that has lost messages."""
+
+MISROUTED: Final = 3
+"""The rejection code for a subscriber whose gateway hides unread messages."""
 
 OPEN_BLOCKS_MAX: Final = 32
 

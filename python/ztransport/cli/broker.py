@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ztransport._errors import ConfigurationError
-from ztransport.broker import open_broker
+from ztransport.broker import SUBSCRIBER_HOLD_SECONDS, open_broker
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
+from ztransport.cli._run import FAILED, leave
 from ztransport.cli._server import SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import BYTES, COUNT, NAME, SECONDS, Kind
@@ -70,6 +71,13 @@ SUBSCRIBERS: Final = under(
         " after 5s, and only while the queue is full.",
     ),
     Setting(
+        "subscriber_hold",
+        SECONDS,
+        "Make the publishers of a full queue wait this long for a disconnected subscriber, and"
+        " without limit for a declared one; 0 drops their messages instead.",
+        SUBSCRIBER_HOLD_SECONDS,
+    ),
+    Setting(
         "subscriber_grace",
         SECONDS,
         "Keep a disconnected subscriber's position for this long; by default while there is space.",
@@ -115,6 +123,13 @@ async def _broker(settings: Settings) -> None:
         broker.node.handle("echo", lambda message: message.payload)
         await serve(settings, broker.node)
     topics._report_exit()
+    if names := topics._abandoned():
+        leave(
+            f"ztransport broker: confirmed messages are lost for {', '.join(map(repr, names[:5]))}"
+            f"{' and others' * (len(names) > 5)}: let subscribers catch up before a stop, or raise"
+            " --drain-timeout",
+            FAILED,
+        )
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

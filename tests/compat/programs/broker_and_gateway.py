@@ -82,6 +82,7 @@ with zt.open_node(
             assert stream.acknowledged_count == 2
         with peer.open_stream("subscribe", key, metadata=partition) as queued:
             assert [next(queued) for _ in range(4)] == [first, b"letter", b"card", b"parcel"]
+            queued.acknowledge(4)
 
 gateway.terminate()
 brokers[0].terminate()

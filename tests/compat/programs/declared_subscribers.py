@@ -21,7 +21,9 @@ async def read(address, name, count, publishes=0):
             for number in range(publishes):
                 await publish(peer, "orders", bytes([number]), partition=number % 2)
             with trio.fail_after(60):
-                return sorted([(await anext(orders)).payload[0] for _ in range(count)]), gaps
+                got = sorted([(await anext(orders)).payload[0] for _ in range(count)])
+            orders.acknowledge()
+            return got, gaps
 
 
 async def check(address):
@@ -51,7 +53,13 @@ async def embedded():
         queue_messages_max=8,
         subscribers={"orders": ["billing", "shipping", "misspelt"]},
     )
-    settings = {"cluster": "post", "node_id": "b", "tls": None, "drain_timeout": 1}
+    settings = {
+        "cluster": "post",
+        "node_id": "b",
+        "tls": None,
+        "drain_timeout": 1,
+        "subscriber_hold": 0,
+    }
     async with open_broker("127.0.0.1:0", topics=topics, **settings) as broker:
         registry = CollectorRegistry()
         registry.register(Collector(broker.node))
@@ -60,7 +68,7 @@ async def embedded():
         await check(broker.node.address)
         async with zt.open_node(None, cluster="post", node_id="shop", tls=None) as node:
             peer = await node.connect(broker.node.address)
-            for _ in range(8):  # A name that never connects blocks no publisher.
+            for _ in range(8):  # Absent names block no publisher.
                 await publish(peer, "orders", b"more", partition=0)
 
 

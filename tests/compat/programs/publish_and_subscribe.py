@@ -10,6 +10,9 @@ from pathlib import Path
 import trio
 import ztransport as zt
 from ztransport.pubsub import Delivery, publish, subscribe
+from ztransport.topics import partition_of
+
+NORTH = partition_of({"key": b"north"}, 2)
 
 
 def server(words):
@@ -35,18 +38,20 @@ async def places():
             0,
             1,
         ]
-        async with subscribe(peer, "orders", key="north") as orders:
+        async with subscribe(peer, "orders", partition=NORTH) as orders:
             payload, offset, position = first = await anext(orders)
             assert isinstance(first, Delivery) and (payload, offset) == (b"tea", 0)
             Path("position").write_bytes(position)
-    async with client("shipping") as peer, subscribe(peer, "orders", key=b"north") as orders:
+            orders.acknowledge()
+    async with client("shipping") as peer, subscribe(peer, "orders", partition=NORTH) as orders:
         await publish(peer, "orders", memoryview(b"sugar"), key="north", timeout=None)
         async for order in orders:
             if order.payload == b"sugar":
                 await orders.unsubscribe()
     async with client("billing") as peer:
-        async with subscribe(peer, "orders", key="north") as orders:
+        async with subscribe(peer, "orders", partition=NORTH) as orders:
             assert (await anext(orders)).payload == b"milk"
+            orders.acknowledge()
         for _ in range(5):
             await publish(peer, "unread", b"", partition=1)
         for options, expected in (
@@ -72,15 +77,16 @@ async def restart():
         successor, _ = await asyncio.to_thread(server, f"broker --listen {inner}")
         assert await publishing == 0
         async with subscribe(
-            peer, "orders", key="north", position=position, on_gap=gaps.append
+            peer, "orders", partition=NORTH, position=position, on_gap=gaps.append
         ) as orders:
             coffee = await anext(orders)
         assert (coffee.payload, gaps) == (b"coffee", [None])
         await publish(peer, "orders", b"cake", key="north")
         async with subscribe(
-            peer, "orders", key="north", position=coffee.position, on_gap=gaps.append
+            peer, "orders", partition=NORTH, position=coffee.position, on_gap=gaps.append
         ) as orders:
             assert ((await anext(orders)).payload, gaps) == (b"cake", [None])
+            orders.acknowledge()
     return successor
 
 

@@ -26,6 +26,7 @@ for name in "shipping", "billing":
             if name == "shipping":
                 peer.request("publish", b"tea", metadata={"topic": b"orders"}, timeout=60)
             assert next(orders) == b"tea"
+            orders.acknowledge(2)
 
 broker.terminate()
 assert broker.wait(60) == 0

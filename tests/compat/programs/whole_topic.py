@@ -53,6 +53,7 @@ async def resume():
         async with subscribe(peer, "parcels", partition="all") as parcels:
             await publish(peer, "parcels", b"tea", partition=2)
             assert (await anext(parcels)).payload == b"tea"
+            parcels.acknowledge()
 
 
 (first, one), (second, other) = server("broker --node-id b0"), server("broker --node-id b1")

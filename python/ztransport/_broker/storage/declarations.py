@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
 import ztransport as zt
-from ztransport._broker.wire import Block
 
 _NAME_BYTES_MAX: Final = 255
 """The maximum length of a topic's name, and of a node id."""
@@ -20,28 +20,8 @@ class Declaration:
         self.names = names
         self.unseen = set(names)
         """The names that have never subscribed, until they are logged."""
-        self._losses: dict[tuple[str, str | None], tuple[int, object]] = {}
-        """By partition and name, the offset of a lost place, and the reader that learns of it."""
-
-    def note_loss(self, partition: str, name: str | None, offset: int) -> None:
-        """Remember the offset of a lost place, unless an earlier loss is not reported yet."""
-        earlier = self._losses.get((partition, name))
-        if name in self.names and (earlier is None or earlier[1] is not None):
-            self._losses[partition, name] = offset, None
-
-    def arrive(self, partition: str, name: str | None, start: int, block: Block | None) -> int:
-        """Return how many messages a new stream skips because its name has lost a place.
-
-        Only the first reader learns of a loss, but on each of its streams, since one may fail.
-        """
-        self.unseen.discard(name or "")
-        offset, first = self._losses.pop((partition, name), (start, None))
-        reader = None if block is None else (block.process, block.number)
-        if offset >= start or first not in {None, reader}:
-            return 0
-        if reader is not None:
-            self._losses[partition, name] = offset, reader
-        return start - offset
+        self.readers: defaultdict[int, set[str]] = defaultdict(set)
+        """By partition, the names that have read it."""
 
 
 def checked(

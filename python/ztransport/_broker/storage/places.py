@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import takewhile
 from operator import attrgetter
@@ -60,6 +60,9 @@ class Subscription:
 
     _has_resumed: bool = field(default=False, init=False, repr=False)
     """Whether its reader began at a place, and so has skipped nothing."""
+
+    _raised_at: int | None = field(default=None, init=False, repr=False)
+    """The offset at which its reader has raised an error for a gap."""
 
     _passed_over: int = field(default=0, init=False, repr=False)
     """How many replays have left this place unclaimed."""
@@ -109,6 +112,10 @@ class Places:
     def knows(self, name: str | None) -> bool:
         """Whether a name has a place or a connected subscription."""
         return name in self._by_name
+
+    def is_connected(self, name: str | None) -> bool:
+        """Whether a name has a connected subscription that is not presumed dead."""
+        return not self.connected.isdisjoint(self._namesakes(name))
 
     def has_successor(self, subscription: Subscription) -> bool:
         """Whether a subscription's name is also subscribed on another connection."""
@@ -205,13 +212,10 @@ class Places:
         self._forget(place)
         self._on_removed(place)
 
-    def evictable(self) -> Subscription | None:
-        """Return the next place to evict, or `None` if that would free no message."""
-        if (oldest := self.oldest()) == self.needed:
-            return None
-        holders = takewhile(lambda place: place.offset == oldest, self._by_offset)
-        is_reserved = self.reserved and not self.reserved.isdisjoint(holders)
-        return None if is_reserved else self._by_offset[0]
+    def furthest_behind(self) -> Iterator[Subscription]:
+        """Return the places that alone keep the oldest message."""
+        oldest = self.oldest()
+        return takewhile(lambda place: place.offset == oldest < self.needed, self._by_offset)
 
     def superseded(self, name: str | None) -> set[Subscription]:
         """Return the places of a name's departed processes that another process has overtaken."""

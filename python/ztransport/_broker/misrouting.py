@@ -1,0 +1,102 @@
+"""Keeps gateways that list their brokers in different orders from hiding messages.
+
+A broker cannot tell which order is right, so it refuses no gateway. It refuses only the publishes
+that would miss a connected subscriber, and reports to subscribers what their gateway hides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+import ztransport as zt
+from ztransport._broker import wire
+from ztransport._broker.layouts import Layouts, Share
+
+if TYPE_CHECKING:
+    from ztransport.topics import Topics
+
+_REPORTED_MAX: Final = 65_536
+"""The most subscribers that are remembered as having got their error. The oldest gives way."""
+
+_REMEDY: Final = "give all gateways the same brokers in the same order"
+
+
+class Misrouting:
+    """Compares where a broker's messages are with where its subscribers' gateways look for them."""
+
+    def __init__(self, node: zt.Node, topics: Topics, layouts: Layouts) -> None:
+        self._node, self._topics, self._layouts = node, topics, layouts
+        self.readers: dict[bytes, dict[bytes, dict[zt.Stream, str | None]]] = {}
+        """The streams and names of the subscribers behind gateways, by topic and gateway token."""
+        self._reported: dict[tuple[bytes, str | None, int, frozenset[int]], None] = {}
+
+    @contextmanager
+    def reading(self, stream: zt.Stream, name: str | None) -> Iterator[None]:
+        """Register a subscriber during the block.
+
+        Raises `Rejected`, once for each name, if its gateway hides unread messages.
+        """
+        topic, token = bytes(stream.payload), stream.metadata.get(wire.GATEWAY_KEY)
+        if token is None:
+            yield
+            return
+        self._check_subscriber(topic, name, token)
+        streams = self.readers.setdefault(topic, {}).setdefault(token, {})
+        streams[stream] = name
+        try:
+            yield
+        finally:
+            del streams[stream]
+            if not streams:
+                del self.readers[topic][token]
+            if not self.readers[topic]:
+                del self.readers[topic]
+
+    def _check_subscriber(self, topic: bytes, name: str | None, token: bytes) -> None:
+        if (share := self._layouts.share_of(token)) is None:
+            return
+        for number, partition in enumerate(self._topics._topics[topic].partitions):
+            if len(partition) and not share.has(number) and partition._has_unread(name):
+                if error := self._report(topic, name, share, number):
+                    raise error
+                return
+
+    def check_publish(self, topic: bytes, metadata: Mapping[str, bytes]) -> None:
+        """Raise `Overloaded` if nobody reads a message here, and a subscriber expects it elsewhere.
+
+        If somebody does read it, the subscribers that will miss it get their error instead.
+        """
+        for token, streams in self.readers.get(topic, {}).items():
+            number = self._topics._number_of(metadata)
+            if (share := self._layouts.share_of(token)) is None or share.has(number):
+                continue
+            if not self._topics._topics[topic].partitions[number].subscribers_count:
+                raise zt.Overloaded(
+                    f"nobody reads {self._describe(topic, number)}, and the gateway"
+                    f" {share.gateway!r} of a subscriber has it at another broker: {_REMEDY}"
+                ).passed_on()
+            for stream, name in streams.items():
+                if not stream.is_closed and (error := self._report(topic, name, share, number)):
+                    stream.reset(error)
+
+    def _report(
+        self, topic: bytes, name: str | None, share: Share, number: int
+    ) -> zt.Rejected | None:
+        """Return the error for hidden messages, unless the name has had it for this layout."""
+        if (key := (topic, name, share.brokers, share.numbers)) in self._reported:
+            return None
+        self._reported[key] = None
+        if len(self._reported) > _REPORTED_MAX:
+            del self._reported[next(iter(self._reported))]
+        return zt.Rejected(
+            wire.MISROUTED,
+            f"unread messages are in {self._describe(topic, number)}, but the gateway"
+            f" {share.gateway!r} has that partition at another broker: read them at this one, and"
+            f" {_REMEDY}",
+        )
+
+    def _describe(self, topic: bytes, number: int) -> str:
+        broker = f"{self._node.node_id!r} ({self._node.address})"
+        return f"partition {number} of {topic.decode()!r} at the broker {broker}"

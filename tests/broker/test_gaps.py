@@ -1,0 +1,147 @@
+"""A subscriber without `on_gap` gets one error for dropped messages, and none for anything else."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.waiting import until
+from ztransport._broker.storage.losses import Losses
+from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
+
+any_partitions = pytest.mark.parametrize("partitions", [1, 3])
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+
+
+@asynccontextmanager
+async def served(partitions=1, **settings):
+    topics = Topics(partitions=partitions, queue_messages_max=2)
+    async with roles.served(topics, subscriber_hold=0, drain_timeout=0, **settings) as opened:
+        topics._tidy()
+        yield opened
+
+
+def others_read(topics, count, topic=b"jobs"):
+    for number in range(topics.partitions):
+        with topics.using(topic, {"partition": b"%d" % number}) as queue, queue.subscribe() as one:
+            for _ in range(count):
+                assert queue.append([b"missed"])
+                queue.acknowledge(one, queue.end)
+
+
+async def run(broker, peer, **options):
+    """Subscribe and leave. Return the text of the error for a gap, if there is one."""
+    try:
+        async with subscribe(peer, "jobs", **options):
+            return None
+    except zt.Rejected as error:
+        return error.text if error.code == 2 else error
+    finally:
+        await until(lambda: not any(one.subscribers_count for one in broker.topics))
+
+
+@any_partitions
+@pytest.mark.parametrize("grace", [float("inf"), 0])
+async def test_dropped_messages_raise_once_for_all_partitions(partitions, grace):
+    async with served(partitions, subscriber_grace=grace) as (broker, peer):
+        assert await run(broker, peer) is None
+        others_read(broker.topics, 5)
+        assert f"{5 * partitions} messages of 'jobs' were dropped" in await run(broker, peer)
+        assert await run(broker, peer) is None
+
+
+@pytest.mark.parametrize("has_position", [False, True])
+async def test_the_place_that_a_failed_start_leaves_fails_no_further_start(has_position):
+    async with served() as (broker, peer):
+        options = {"position": bytes(8) + broker.topics.epoch} if has_position else {}
+        has_failed = []
+        for _ in range(4):
+            has_failed.append(await run(broker, peer, **options) is not None)
+            others_read(broker.topics, 5)
+    assert has_failed == [False, True, False, True]
+
+
+async def test_on_gap_gets_every_loss_instead():
+    gaps = []
+    async with served() as (broker, peer):
+        for count in (5, 4, 0, 0):
+            assert await run(broker, peer, on_gap=gaps.append) is None
+            others_read(broker.topics, count)
+    assert gaps == [5, 4]
+
+
+@pytest.mark.parametrize("missed", [0, 3])
+async def test_the_jump_of_a_removed_topics_offsets_is_no_loss(missed):
+    async with served(subscriber_grace=0) as (broker, peer):
+        await run(broker, peer)
+        for topic, count in ((b"other", 50), (b"jobs", missed), (b"other", 50)):
+            others_read(broker.topics, count, topic)
+        assert list(broker.topics) == []
+        text = await run(broker, peer)
+    assert (text or "0 ").startswith(f"{missed} ")
+
+
+@pytest.mark.parametrize(("name", "is_raised"), [("client", False), ("another pod", True)])
+async def test_a_stored_position_raises_unless_its_name_has_read_on(name, is_raised):
+    async with served() as (broker, peer), roles.client(broker.node.address, name) as successor:
+        async with subscribe(peer, "jobs") as jobs:
+            for _ in range(2):
+                await publish(peer, "jobs", b"")
+            first, _ = await roles.take(jobs, 2)
+            jobs.acknowledge()
+        await until(lambda: not any(map(len, broker.topics)))
+        assert bool(await run(broker, successor, position=first.position)) == is_raised
+        assert await run(broker, successor, position=first.position) is None
+
+
+@any_partitions
+async def test_a_running_subscriber_gets_the_error_from_a_read_and_can_continue(partitions):
+    async with served(partitions) as (broker, peer), subscribe(peer, "jobs") as jobs:
+        broker._is_draining = broker._has_drained = True
+        for stream in list(broker._lazy_streams):
+            stream.reset(zt.Overloaded("cut off"))
+        await until(lambda: not any(one.subscribers_count for one in broker.topics))
+        others_read(broker.topics, 5)
+        broker._is_draining = broker._has_drained = False
+        counts = []
+        while sum(counts) < 5 * partitions:
+            with pytest.raises(zt.Rejected, match="were dropped") as caught:
+                await anext(jobs)
+            counts.append(int(caught.value.text.split()[0]))
+        await publish(peer, "jobs", b"next")
+        assert (await anext(jobs)).payload == b"next"
+
+
+async def test_a_loss_that_no_program_has_seen_is_reported_to_the_next_start():
+    async with served() as (broker, peer):
+        await run(broker, peer)
+        others_read(broker.topics, 5)
+        metadata = {"with_age": b"", "subscriber_gaps": b"raises"}
+        async with peer.open_stream("subscribe", b"jobs", metadata=metadata) as stream:
+            await anext(stream)
+        assert "5 messages" in await run(broker, peer)
+
+
+async def test_a_stream_that_asks_for_the_age_gets_the_loss_there_once():
+    async with served() as (broker, peer):
+        await run(broker, peer)
+        others_read(broker.topics, 5)
+        is_reported = []
+        for _ in range(2):
+            async with peer.open_stream("subscribe", b"jobs", metadata={"with_age": b""}) as stream:
+                is_reported.append((await anext(stream))[8:] == b"\0\0\0\0\0\0\x14\xc0")  # -5.0
+    assert is_reported == [True, False]
+
+
+def test_the_oldest_loss_gives_way(monkeypatch):
+    monkeypatch.setattr("ztransport._broker.storage.losses.LOSSES_MAX", 2)
+    losses = Losses()
+    for name in "abc":
+        losses.note(name, name, 0, is_known=False)
+    assert [losses.count(name, name, 5, None, raises=True) for name in "abc"] == [0, 5, 5]

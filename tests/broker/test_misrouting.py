@@ -1,0 +1,127 @@
+"""Gateways that disagree with a broker, or with each other, hide no confirmed message."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.waiting import until
+from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+
+
+async def refusals(peer, partition):
+    """Return the texts with which a request and a stream that publish are refused."""
+    metadata, texts = {"topic": b"jobs", "partition": b"%d" % partition}, []
+    with pytest.raises(zt.Error) as request:
+        await peer.request("publish", b"", metadata=metadata)
+    with pytest.raises(zt.Error) as stream:
+        await anext(await peer.open_stream("publish", b"jobs", metadata=metadata))
+    for error in request.value, stream.value:
+        assert error.retry_safe
+        texts.append(error.text)
+    return texts
+
+
+@asynccontextmanager
+async def misordered():
+    """Yield two brokers, and the clients of two gateways that list them in opposite orders."""
+    async with (
+        roles.broker(Topics(partitions=4), node_id="b0") as b0,
+        roles.broker(Topics(partitions=4), node_id="b1") as b1,
+        roles.gateway(b0.node.address, b1.node.address, partitions=4, node_id="right") as right,
+        roles.gateway(b1.node.address, b0.node.address, partitions=4, node_id="wrong") as wrong,
+        roles.client(right.node.address, "billing") as billing,
+        roles.client(wrong.node.address, "audit") as audit,
+    ):
+        await until(lambda: all(len(one._layouts._layouts) == 2 for one in (b0, b1)))
+        yield (b0, b1), billing, audit
+
+
+async def test_a_broker_with_other_partitions_refuses_only_its_own():
+    async with (
+        roles.broker(Topics(partitions=2)) as good,
+        roles.broker(Topics(partitions=4)) as bad,
+        roles.gateway(good.node.address, bad.node.address, partitions=2) as gateway,
+        roles.client(gateway.node.address) as peer,
+        subscribe(peer, "jobs") as jobs,
+    ):
+        for text in await refusals(peer, 1):
+            assert "has 2 partitions, but the broker 'broker' has 4" in text
+        await publish(peer, "jobs", b"tea", partition=0)
+        assert (await anext(jobs)).payload == b"tea"
+        assert await peer.request("epoch", b"", metadata={"partition": b"1"}) == bad.topics.epoch
+        assert list(bad.topics) == []
+
+
+async def test_an_inner_gateway_refuses_an_outer_one_with_other_partitions():
+    async with (
+        roles.broker(Topics(partitions=4)) as broker,
+        roles.gateway(broker.node.address, partitions=4, node_id="inner") as inner,
+        roles.gateway(inner.node.address) as outer,
+        roles.client(outer.node.address) as peer,
+    ):
+        for text in await refusals(peer, 0):
+            assert "has 1 partitions, but the gateway 'inner' has 4" in text
+        with pytest.raises(ConnectionError, match="same partitions"):
+            await anext(await peer.open_stream("subscribe", b"jobs"))
+
+
+async def test_a_publish_that_would_miss_a_subscriber_is_refused_and_no_other():
+    async with misordered() as (_, right, wrong):
+        async with subscribe(right, "jobs") as jobs:
+            for text in await refusals(wrong, 1):
+                assert "nobody reads partition 1 of 'jobs' at the broker 'b0'" in text
+            await publish(wrong, "other", b"")
+            await publish(right, "jobs", b"tea", partition=1)
+            assert (await anext(jobs)).payload == b"tea"
+            await jobs.unsubscribe()
+        async with subscribe(wrong, "jobs") as jobs:
+            await publish(wrong, "jobs", b"coffee", partition=1)
+            assert (await anext(jobs)).payload == b"coffee"
+
+
+async def test_hidden_messages_raise_once_for_each_name_although_two_brokers_have_some():
+    async with misordered() as (brokers, right, wrong):
+        for number in range(4):
+            await publish(wrong, "jobs", b"", partition=number)
+        with pytest.raises(zt.Rejected, match=r"unread messages are in partition \d") as caught:
+            async with subscribe(right, "jobs"):
+                pass
+        assert any(one.node.address in caught.value.text for one in brokers)
+        async with subscribe(right, "jobs"):
+            pass
+        async with roles.client(right.address, "shipping") as other:
+            with pytest.raises(zt.Rejected, match="the gateway 'right'"):
+                await anext(await other.open_stream("subscribe", b"jobs"))
+
+
+async def test_a_running_subscriber_learns_of_a_message_that_only_another_gets():
+    async with (
+        misordered() as (_, right, wrong),
+        subscribe(right, "jobs") as served,
+        subscribe(wrong, "jobs") as misled,
+    ):
+        await publish(right, "jobs", b"tea")
+        assert (await anext(served)).payload == b"tea"
+        with pytest.raises(zt.Rejected, match="partition 0 of 'jobs' at the broker 'b0'"):
+            await anext(misled)
+
+
+@pytest.mark.parametrize("spelling", ["127.0.0.1", "localhost"])
+async def test_a_broker_may_have_several_numbers(spelling):
+    async with roles.served(Topics(partitions=2)) as (broker, direct):
+        addresses = broker.node.address, broker.node.address.replace("127.0.0.1", spelling)
+        await publish(direct, "jobs", b"", partition=1)
+        async with (
+            roles.gateway(*addresses, partitions=2) as gateway,
+            roles.client(gateway.node.address) as peer,
+            subscribe(peer, "jobs", partition=0),
+        ):
+            assert await publish(direct, "jobs", b"", partition=1, timeout=None) == 1
