@@ -26,9 +26,9 @@ def _use_stub() -> None:
         if not isinstance(node, ast.Assign)
         and not ast.unparse(node).startswith("from ztransport")
     ]
-    # The native class has no weak references, so its subclass declares them.
+    # These native classes have no weak references, so their subclasses declare them.
     for node in tree.body:
-        if isinstance(node, ast.ClassDef) and node.name == "StreamCore":
+        if isinstance(node, ast.ClassDef) and node.name in {"CallCounts", "StreamCore"}:
             node.body += ast.parse("__slots__ = ()").body
     sys.modules[name] = types.ModuleType(name)
     flags = __future__.annotations.compiler_flag

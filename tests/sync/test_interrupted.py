@@ -1,10 +1,8 @@
 """An interrupted read consumes nothing, wherever the interruption strikes."""
 
-import gc
 import itertools
 import queue
 import signal
-import sys
 import threading
 from contextlib import suppress
 
@@ -12,30 +10,9 @@ import pytest
 
 import ztransport.sync as zt
 from tests.support.blocking import connected
+from tests.support.interrupting import Interrupted, interrupted
 from tests.support.waiting import HANG_SECONDS, block_until
 from ztransport.sync._loop import shared_loop
-
-
-class Interrupted(BaseException):
-    pass
-
-
-def interrupted(read, is_due):
-    """Call ``read``, and raise at the first place for a signal handler that ``is_due`` accepts."""
-
-    def profile(frame, event, function):
-        is_ours = frame.f_globals["__name__"].startswith("ztransport.")
-        name = frame.f_code.co_name if event == "call" else getattr(function, "__name__", "")
-        if is_ours and event in {"call", "c_return"} and is_due(name):
-            raise Interrupted
-
-    gc.disable()  # The finalizer of an earlier test's node would swallow the interruption.
-    sys.setprofile(profile)
-    try:
-        return read()
-    finally:
-        sys.setprofile(None)
-        gc.enable()
 
 
 def read_interrupted_at(place, read, send):
