@@ -1,5 +1,6 @@
 """Gossip's messages are native objects, and behave as frozen dataclasses."""
 
+import contextlib
 import copy
 import dataclasses
 import gc
@@ -121,6 +122,15 @@ def test_properties_are_any_mapping_of_texts_or_buffers_in_any_order(kind, value
 def test_other_properties_are_refused(wrong):
     with pytest.raises(ConfigurationError, match="propert"):
         gossip.encode([dataclasses.replace(ALIVE, properties=wrong)])
+
+
+@every_message
+@pytest.mark.parametrize("number", [0, 2, 2**31 - 1, 2**31])
+def test_a_number_in_any_field_is_refused_or_decodes_again(message, number):
+    for name in message.__match_args__:
+        changed = dataclasses.replace(message, **{name: number})
+        with contextlib.suppress(ConfigurationError):
+            assert decoded(changed) == changed
 
 
 def test_an_encoding_error_names_the_field():

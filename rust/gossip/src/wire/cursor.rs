@@ -88,7 +88,12 @@ impl<'a> Reader<'a> {
 /// Reads a member id, which must not be 0.
 #[inline]
 pub(super) fn sid(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
-    match reader.u64()? {
+    checked_sid(reader.u64()?)
+}
+
+#[inline]
+pub(super) const fn checked_sid(value: u64) -> Result<u64, Malformed> {
+    match value {
         0 => Err(Malformed("a member's id is 0")),
         sid => Ok(sid),
     }
@@ -97,7 +102,12 @@ pub(super) fn sid(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
 /// Reads an incarnation, which must fit in 31 bits.
 #[inline]
 pub(super) fn incarnation(reader: &mut Reader<'_>) -> Result<u32, Malformed> {
-    match reader.varint()? {
+    checked_incarnation(reader.varint()?)
+}
+
+#[inline]
+pub(super) const fn checked_incarnation(value: u32) -> Result<u32, Malformed> {
+    match value {
         value if value <= INCARNATION_MAX => Ok(value),
         _ => Err(Malformed("an incarnation has more than 31 bits")),
     }

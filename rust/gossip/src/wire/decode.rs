@@ -3,7 +3,7 @@
 use crate::limits::BUCKETS;
 
 use super::code::*;
-use super::cursor::{Reader, SHORT, incarnation, sid};
+use super::cursor::{Reader, SHORT, checked_incarnation, checked_sid, incarnation, sid};
 use super::summary::Summaries;
 use super::{Address, Description, Malformed, Message, Properties, State};
 
@@ -138,7 +138,12 @@ fn claim(state: State, fields: &mut Reader<'_>) -> Result<Claim, Malformed> {
 
 #[inline]
 fn version(incarnation: u32, fields: &mut Reader<'_>) -> Result<u32, Malformed> {
-    match self::incarnation(fields)? {
+    checked_version(incarnation, self::incarnation(fields)?)
+}
+
+#[inline]
+const fn checked_version(incarnation: u32, version: u32) -> Result<u32, Malformed> {
+    match version {
         version if version <= incarnation => Ok(version),
         _ => Err(Malformed("a description is newer than its member")),
     }
@@ -248,6 +253,45 @@ fn decode_rare<'a>(code: u8, fields: &mut Reader<'a>) -> Result<Option<Message<'
 fn wanted(bytes: &[u8]) -> Result<&[u8], Malformed> {
     let is_aligned = bytes.len().is_multiple_of(8);
     is_aligned.then_some(bytes).ok_or(SHORT)
+}
+
+impl Message<'_> {
+    /// Checks the message's numbers as decoding does, which is cheaper than decoding its encoding.
+    ///
+    /// # Errors
+    /// The first violation.
+    #[inline]
+    pub fn check_numbers(&self) -> Result<(), Malformed> {
+        let member = |sid, incarnation| checked_sid(sid).and(checked_incarnation(incarnation));
+        match *self {
+            Self::Alive(Description {
+                sid,
+                incarnation,
+                version,
+                ..
+            })
+            | Self::Refute {
+                sid,
+                incarnation,
+                version,
+            } => checked_version(member(sid, incarnation)?, version).map(drop),
+            Self::Suspect {
+                sid,
+                incarnation,
+                accuser: by,
+                ..
+            }
+            | Self::Dead {
+                sid,
+                incarnation,
+                reporter: by,
+            } => member(sid, incarnation).and(checked_sid(by)).map(drop),
+            Self::Left { sid, incarnation } => member(sid, incarnation).map(drop),
+            Self::PingReq { target, .. } => checked_sid(target).map(drop),
+            Self::Digest { half, .. } => flag(half, 1).map(drop),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Checks that a whole body can be decoded, without allocating.

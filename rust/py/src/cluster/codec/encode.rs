@@ -43,7 +43,7 @@ pub(crate) fn gossip_encode<'py>(
         );
         return Err(errors::error(py, "LimitExceeded", &text, None));
     }
-    validate(&out).map_err(|error| errors::configuration(py, error.0))?;
+    debug_assert_eq!(validate(&out), Ok(()));
     Ok(PyBytes::new(py, &out))
 }
 
@@ -75,8 +75,8 @@ fn put(
         ($($class:ident as $variant:ident { $($field:ident),* })*) => {$(
             if let Ok(message) = given.cast_exact::<classes::$class>() {
                 let message = message.get();
-                Message::$variant { $($field: field!(py, $class, message.$field)),* }.encode(out);
-                return Ok(());
+                let message = Message::$variant { $($field: field!(py, $class, message.$field)),* };
+                return put_checked(py, &message, out);
             }
         )*};
     }
@@ -95,6 +95,13 @@ fn put(
     put_rare(given, out)
 }
 
+#[inline(always)]
+fn put_checked(py: Python<'_>, message: &Message<'_>, out: &mut Vec<u8>) -> PyResult<()> {
+    (message.check_numbers()).map_err(|error| errors::configuration(py, error.0))?;
+    message.encode(out);
+    Ok(())
+}
+
 fn put_rare(given: &Bound<'_, PyAny>, out: &mut Vec<u8>) -> PyResult<()> {
     let py = given.py();
     if let Ok(digest) = given.cast_exact::<classes::Digest>().map(Bound::get) {
@@ -103,7 +110,7 @@ fn put_rare(given: &Bound<'_, PyAny>, out: &mut Vec<u8>) -> PyResult<()> {
         let buckets: &[u8; BUCKETS * 4] = (&*buckets)
             .try_into()
             .map_err(|_| errors::configuration(py, "a digest must have 1,024 bytes"))?;
-        Message::Digest { half, buckets }.encode(out);
+        put_checked(py, &Message::Digest { half, buckets }, out)?;
     } else if let Ok(summaries) = given.cast_exact::<classes::Summaries>().map(Bound::get) {
         put_summaries(py, field!(py, Summaries, summaries.members), out)?;
     } else if let Ok(want) = given.cast_exact::<classes::Want>().map(Bound::get) {
@@ -179,8 +186,7 @@ fn put_alive(
         properties,
         fingerprint: None,
     };
-    Message::Alive(description).encode(out);
-    Ok(())
+    put_checked(py, &Message::Alive(description), out)
 }
 
 fn parsed_address(given: &Bound<'_, PyAny>) -> PyResult<Address> {
