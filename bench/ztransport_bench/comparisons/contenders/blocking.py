@@ -11,6 +11,8 @@ from ztransport_bench.comparisons.contenders import protocol
 from ztransport_bench.comparisons.contenders.protocol import EVERY_WORK, Config, Sample
 from ztransport_bench.comparisons.windows import Phase
 
+SENDS_PER_BURST = 512
+
 
 def measure_calls(config: Config, call: Callable[[], object], calls_each: int = 1) -> Sample:
     """Measure a closed loop of sequential calls, each counting as `calls_each` messages."""
@@ -25,6 +27,22 @@ def measure_calls(config: Config, call: Callable[[], object], calls_each: int = 
             begin = done
 
     return finish(protocol.measure_calls(config, run, calls_each))
+
+
+def measure_bursts(
+    config: Config, send: Callable[[], object], settle: Callable[[], object]
+) -> Sample:
+    """Measure bursts of sends, each followed by `settle`, which returns once they have arrived.
+
+    Unlike `measure_one_way` it does not poll, so the client's CPU time is that of sending.
+    """
+
+    def burst() -> None:
+        for _ in range(SENDS_PER_BURST):
+            send()
+        settle()
+
+    return measure_calls(config, burst, SENDS_PER_BURST)
 
 
 def measure_pipelined(

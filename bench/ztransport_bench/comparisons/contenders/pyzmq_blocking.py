@@ -12,6 +12,7 @@ from typing import Any
 import zmq
 
 from ztransport_bench.comparisons.contenders import blocking
+from ztransport_bench.comparisons.contenders import protocol as works
 from ztransport_bench.comparisons.contenders.frames import Tally
 from ztransport_bench.comparisons.contenders.protocol import (
     EVERY_WORK,
@@ -22,6 +23,9 @@ from ztransport_bench.comparisons.contenders.protocol import (
 )
 
 JOIN_PAUSE_S = 0.1
+TIMEOUT_MS = 30_000
+REPLICAS = [f"replica-{number}" for number in range(works.REPLICAS)]
+SINKS = [f"sink-{number}" for number in range(works.REPLICAS)]
 
 
 def serve(config: Config, ready: Callable[[int], None]) -> None:
@@ -40,13 +44,16 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
         ports[name] = socket.bind_to_random_port(f"tcp://{config.host}")
         return socket
 
-    for serving in (
+    jobs: list[Callable[[], object]] = [
         partial(_echo, bound("echo", zmq.REP)),
         partial(_route, bound("pipelined", zmq.ROUTER)),
         partial(_pull, bound("each", zmq.PULL), tally),
         partial(_reply_forever, bound("count", zmq.REP), tally.reply),
         partial(zmq.proxy, bound("publish", zmq.PULL), bound("subscribe", zmq.PUB)),
-    ):
+        *(partial(_route, bound(name, zmq.ROUTER)) for name in REPLICAS),
+        *(partial(_sink, bound(name, zmq.ROUTER)) for name in SINKS),
+    ]
+    for serving in jobs:
         threading.Thread(target=serving, daemon=True).start()
     directory = bound("directory", zmq.REP)
     ready(ports["directory"])
@@ -64,6 +71,14 @@ def _route(socket: Any) -> None:
     while True:
         send(receive(), more)  # The caller's routing id, which is not transmitted.
         send(receive())
+
+
+def _sink(socket: Any) -> None:
+    """Drop messages, but echo an empty one, which confirms those before it."""
+    while True:
+        caller = socket.recv()
+        if not socket.recv():
+            socket.send_multipart([caller, b""])
 
 
 def _reply_forever(socket: Any, handler: Callable[[bytes], bytes]) -> None:
@@ -86,13 +101,13 @@ def drive(config: Config) -> Sample:
         context.destroy(linger=0)
 
 
-def _dialler(config: Config, context: Any) -> Callable[[str, int], Any]:
+def _dialler(config: Config, context: Any) -> Callable[..., Any]:
     directory, keys = context.socket(zmq.REQ), zmq.curve_keypair()
     directory.connect(f"tcp://{config.host}:{config.port}")
     server_key, ports = json.loads(_call(directory, b""))
     directory.close()
 
-    def dial(name: str, kind: int) -> Any:
+    def dial(names: str | list[str], kind: int) -> Any:
         socket = context.socket(kind)
         if config.trust_path is not None:
             socket.curve_serverkey = server_key.encode()
@@ -100,7 +115,8 @@ def _dialler(config: Config, context: Any) -> Callable[[str, int], Any]:
         if EVERY_WORK[config.work].is_bulk:
             # Limit the send queue: by default it holds 1,000 messages, however large they are.
             socket.sndhwm = 16
-        socket.connect(f"tcp://{config.host}:{ports[name]}")
+        for name in [names] if isinstance(names, str) else names:
+            socket.connect(f"tcp://{config.host}:{ports[name]}")
         return socket
 
     return dial
@@ -112,11 +128,13 @@ def _call(socket: Any, payload: bytes) -> bytes:
     return reply
 
 
-def _drive(config: Config, dial: Callable[[str, int], Any]) -> Sample:
+def _drive(config: Config, dial: Callable[..., Any]) -> Sample:
     work = EVERY_WORK[config.work]
     payload = bytes(work.payload_bytes)
     if config.work == FANOUT:
         return _fan_out(config, dial, payload)
+    if config.work in works.WITH_REPLICAS:
+        return _drive_replicas(config, dial, payload)
     if work.callers == 1:
         return blocking.measure_calls(config, partial(_call, dial("echo", zmq.REQ), payload))
     if work.callers:
@@ -131,7 +149,43 @@ def _drive(config: Config, dial: Callable[[str, int], Any]) -> Sample:
     )
 
 
-def _fan_out(config: Config, dial: Callable[[str, int], Any], payload: bytes) -> Sample:
+def _drive_replicas(config: Config, dial: Callable[..., Any], payload: bytes) -> Sample:
+    """A DEALER with several peers sends to them in turn. A batch is a loop, as pyzmq has none."""
+
+    def dealer(names: list[str]) -> Any:
+        socket = dial(names, zmq.DEALER)
+        socket.rcvtimeo = TIMEOUT_MS
+        return socket
+
+    def ask(sockets: list[Any], request: bytes) -> list[bytes]:
+        for socket in sockets:
+            socket.send(request)
+        return [socket.recv() for socket in sockets]
+
+    def send_many(socket: Any, payloads: list[bytes]) -> None:
+        for one in payloads:
+            socket.send(one)
+
+    match config.work:
+        case works.GROUP_SEND:
+            spread = dealer(SINKS)
+            settle = partial(ask, [spread] * len(SINKS), b"")
+            return blocking.measure_bursts(config, partial(spread.send, payload), settle)
+        case works.SEND_MANY:
+            sink = dealer(SINKS[:1])
+            send = partial(send_many, sink, [payload] * works.SMALL_BATCH)
+            return blocking.measure_bursts(config, send, partial(_call, sink, b""))
+        case works.REQUEST_ALL:
+            call: Any = partial(ask, [dealer([name]) for name in REPLICAS], payload)
+        case works.REQUEST_MANY:
+            call = partial(ask, [dealer(REPLICAS[:1])] * works.SMALL_BATCH, payload)
+        case _:
+            names = REPLICAS if config.work == works.GROUP_REQUEST else REPLICAS[:1]
+            call = partial(_call, dealer(names), payload)
+    return blocking.measure_calls(config, call)
+
+
+def _fan_out(config: Config, dial: Callable[..., Any], payload: bytes) -> Sample:
     publisher = dial("publish", zmq.PUSH)
     subscribers = [dial("subscribe", zmq.SUB) for _ in range(SUBSCRIBERS)]
     for subscriber in subscribers:

@@ -137,6 +137,11 @@ def per_server_second(sample: Sample) -> float | None:
     return sample.count / sample.server_cpu_s if sample.server_cpu_s else None
 
 
+def per_client_second(sample: Sample) -> float | None:
+    """Messages per second of the client's CPU time."""
+    return sample.count / sample.client_cpu_s if sample.client_cpu_s else None
+
+
 def server_percent(sample: Sample) -> float | None:
     """The server's CPU time in percent of one core."""
     return 100 * sample.server_cpu_s / sample.seconds if sample.server_cpu_s else None

@@ -6,15 +6,23 @@ from collections.abc import Callable
 from functools import partial
 
 import ztransport.sync as zt
-from ztransport_bench.comparisons.contenders import blocking
+from ztransport_bench.comparisons.contenders import blocking, zt_replicas
 from ztransport_bench.comparisons.contenders.frames import Tally
-from ztransport_bench.comparisons.contenders.protocol import EVERY_WORK, Config, Sample
+from ztransport_bench.comparisons.contenders.protocol import (
+    EVERY_WORK,
+    WITH_REPLICAS,
+    Config,
+    Sample,
+)
 from ztransport_bench.comparisons.contenders.zt_face import settings
 from ztransport_bench.host.processes import port_of
 
 
 def serve(config: Config, ready: Callable[[int], None]) -> None:
     """Serve until the process is ended."""
+    if config.work in WITH_REPLICAS:
+        zt_replicas.serve(config, ready)
+        return
     tally = Tally()
     with zt.open_node(**settings(config, is_server=True)) as node:
         node.handle("echo", lambda message: message.payload)
@@ -27,6 +35,8 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
 
 def drive(config: Config) -> Sample:
     """Run the client for the workload in `config`, and return its last measurement."""
+    if config.work in WITH_REPLICAS:
+        return zt_replicas.drive(config)
     work, address = EVERY_WORK[config.work], f"{config.host}:{config.port}"
     with zt.open_node(**settings(config, is_server=False)) as node:
         peer = node.connect(address)
