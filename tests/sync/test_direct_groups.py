@@ -56,6 +56,9 @@ CALLS = {
     "send_many": lambda at: at.peer.send_many("echo", [b"x", b"y"]) is None,
     "wait_room": lambda at: at.peer.wait_room("echo") is None,
     "connect": share,
+    "peers": lambda at: at.peer in at.client.peers,
+    "peer_count": lambda at: at.client.peer_count == 3,
+    "advertised_address": lambda at: at.peer.advertised_address == at.names[0],
 }
 
 
@@ -97,6 +100,26 @@ def test_a_key_selects_the_same_peer_directly_and_through_the_loop(site):
     for key, mapping in itertools.product(["", *"abcdefgh"], [dict, MappingProxyType]):
         reply = site.group.request("who", b"", key=key, metadata=mapping({}))
         assert reply.decode() == site.group.peer_for(key).address
+
+
+def test_a_handler_reads_its_deadline_in_its_own_thread(site, switches):
+    site.servers[0].handle("when", lambda message: str(message.deadline).encode())
+    switches.clear()
+    deadline = float(site.peer.request("when", b"", timeout=1_000))
+    assert 900 < deadline - time.monotonic() < 1_001
+    assert switches == []
+
+
+def test_members_are_current_and_only_their_first_read_switches_threads(site, switches):
+    with zt.open_cluster(site.servers[0], sealing="none") as cluster:
+        for role in (b"old", b"new"):
+            cluster.update_properties({"role": role})
+            assert cluster.own.properties == cluster.members[0].properties == {"role": role}
+        cluster.leave()
+        members = cluster.members
+        switches.clear()
+        assert cluster.members == members == (cluster.own,)
+        assert switches == []
 
 
 def test_a_handler_defers_replies_and_forwards_in_its_own_thread(site, switches):

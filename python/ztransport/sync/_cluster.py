@@ -87,12 +87,17 @@ class Cluster(Opened[membership.Cluster]):
     @property
     def members(self) -> tuple[Member, ...]:
         """The members present, alive or suspected, by name; this one is among them."""
-        return self._loop.call(lambda: self._inner.members)
+        inner = self._inner
+        snapshot: tuple[Member, ...] | None = self._loop.read(
+            inner.node.engine, inner._roster, "snapshot"
+        )
+        return snapshot or self._loop.call(lambda: inner.members)
 
     @property
     def own(self) -> Member:
         """This member."""
-        return self._loop.call(lambda: self._inner.own)
+        own: Member = self._loop.read(self._inner.node.engine, self._inner._roster, "own")
+        return own
 
     def events(self) -> MemberEvents:
         """Read the changes of other members: ``for event in cluster.events()``."""

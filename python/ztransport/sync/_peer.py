@@ -101,7 +101,8 @@ class Message(Handle[awaited.Message]):
     @property
     def deadline(self) -> float | None:
         """The caller's deadline on the clock of `time.monotonic`, or `None`."""
-        return self._loop.call(lambda: self._inner.deadline)
+        deadline: float | None = self._loop.read(self._inner.peer._engine, self._inner, "deadline")
+        return deadline
 
     @property
     def metadata(self) -> dict[str, bytes]:
@@ -580,7 +581,10 @@ class Peer(Block[awaited.Peer]):
     @property
     def advertised_address(self) -> str | None:
         """The address at which the peer can be dialled, or `None`."""
-        return self._loop.call(lambda: self._inner.advertised_address)
+        address: str | None = self._loop.read(
+            self._inner._engine, self._inner, "advertised_address"
+        )
+        return address
 
     @property
     def protocol(self) -> str | None:

@@ -185,7 +185,8 @@ class StreamMethods(Block[awaited.Stream]):
     @property
     def deadline(self) -> float | None:
         """The deadline of a gRPC call on the clock of `time.monotonic`, or `None`."""
-        return self._loop.call(lambda: self._inner.deadline)
+        deadline: float | None = self._loop.read(self._inner.peer._engine, self._inner, "deadline")
+        return deadline
 
     def set_headers(self, headers: Metadata | Pairs) -> None:
         """Set the headers for a gRPC client, which are sent when the handler next waits.
