@@ -13,6 +13,10 @@ if TYPE_CHECKING:
 
     from ztransport.edge.calls import Call
 
+_ORDINARY_MAX: Final = 1_024
+_NAME_LENGTH_MAX: Final = 128
+"""Limits of the cached header names, which clients choose."""
+
 _FROM_PROXY: Final = ("x-forwarded-host", "x-forwarded-proto", "x-forwarded-port")
 """What only a trusted proxy knows: the address that the client has dialled."""
 
@@ -31,10 +35,21 @@ _describes_client: Final = matcher(
 )
 
 
+_ordinary: Final[set[str]] = set()
+"""Names that have passed `_describes_client`. Most calls have only these, and need no matching."""
+
+
 def drop_claims(call: Call) -> None:
     """Remove a call's identity headers. ``x-forwarded-for`` gets the address that is known."""
-    for name in [*filter(_describes_client, call.metadata)]:
-        if name == FORWARDED_FOR:
+    if _ordinary.issuperset(call.metadata):
+        return
+    if len(_ordinary) >= _ORDINARY_MAX:
+        _ordinary.clear()
+    for name in [name for name in call.metadata if name not in _ordinary]:
+        if not _describes_client(name):
+            if len(name) <= _NAME_LENGTH_MAX:
+                _ordinary.add(name)
+        elif name == FORWARDED_FOR:
             set_forwarded_for(call)
         elif not (call._is_from_proxy and name in _FROM_PROXY):
             del call.metadata[name]

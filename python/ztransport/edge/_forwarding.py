@@ -55,7 +55,7 @@ class Forwarder(Generic[Choice]):
         try:
             return await route.request(choice, call, route.metadata(call))
         except Error as error:
-            raise route.status(call, error) from None
+            raise route.status(call, error).passed_on() from None
 
 
 def without_address(call: Call, error: Error, server: str) -> str:

@@ -166,13 +166,9 @@ class Front(ABC):
         asked = call.caller, call.method, call.physical_tenant
         return all(table.may_try(*asked) for table in self._tables)
 
-    async def _forward_allowed(self, call: Call) -> bytes:
+    def _forward_allowed(self, call: Call) -> Awaitable[bytes]:
         self.node._allow_grpc_label(call.method)
-        try:
-            return await self._forward(call)
-        except zt.Error as error:
-            error.passed_on()
-            raise
+        return self._forward(call)
 
     async def _report_health(self, *, task_status: trio.TaskStatus[None]) -> None:
         self.node.set_health(reported := self.is_healthy)
@@ -213,7 +209,8 @@ class Front(ABC):
         """Set a Zeebe call's partition or job type, which its request may lack, and continue it."""
 
     @abstractmethod
-    def _forward(self, call: Call) -> Awaitable[bytes]: ...
+    def _forward(self, call: Call) -> Awaitable[bytes]:
+        """Forward a call. The errors that its client should get must be `Error.passed_on`."""
 
 
 def _default_limits(tls: zt.TLSConfig | None, **given: int) -> zt.Limits:

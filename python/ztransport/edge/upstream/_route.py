@@ -57,7 +57,7 @@ WAIT_SECONDS: Final = 5.0
 POLL_SECONDS: Final = 0.05
 """Interval at which a waiting call checks whether a connection has capacity again."""
 
-_EDGE_HEADERS: Final = (AUTHORIZATION, "proxy-authorization", CALLER, CALLER_ORIGIN)
+_EDGE_HEADERS: Final = frozenset((AUTHORIZATION, "proxy-authorization", CALLER, CALLER_ORIGIN))
 """Headers that the edge sets itself, and so removes from the client's metadata."""
 
 _CONTENT_TYPE: Final = ":content-type"

@@ -50,6 +50,9 @@ class StreamForwarder(Forwarder[Attempts]):
                 await self.relay(call, onward)
             else:
                 await self._relay_both(call, client, onward, arrived[1:])
+        except Error as error:
+            error.passed_on()
+            raise
         finally:
             load.remove(call)
             if onward is not None:

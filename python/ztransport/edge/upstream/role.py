@@ -92,7 +92,11 @@ class UpstreamEdge(Front):
         return self._forwarder.stream(call, call.stream)
 
     async def _serve_worker(self, call: Call) -> bytes:
-        await self._jobs.answer(call)
+        try:
+            await self._jobs.answer(call)
+        except zt.Error as error:
+            error.passed_on()
+            raise
         return b""
 
 
