@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
 
 from trio.lowlevel import ParkingLot
 
@@ -11,6 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     import ztransport as zt
+
+_IS_CLOSED: Final = attrgetter("_is_closed")
 
 
 class Departures:
@@ -37,12 +40,10 @@ class Departures:
 
     async def wait(self) -> None:
         """Wait until the handlers of the streams that are over have left their blocks."""
-        while any(map(_is_over, self._streams)):
+        while any(map(_is_over, filter(_IS_CLOSED, self._streams))):
             await self._left.park()
 
 
 def _is_over(stream: zt.Stream) -> bool:
     # After both sides have finished, the subscriber may take any time to read the rest.
-    return stream.is_closed and (
-        stream._is_broken_off or stream.acknowledged_count == stream.sent_count
-    )
+    return stream._is_broken_off or stream.acknowledged_count == stream.sent_count

@@ -70,10 +70,6 @@ class Block(NamedTuple):
     open_numbers: tuple[int, ...] = ()
     """The oldest readers of the process that are open on this topic, in ascending order."""
 
-    def has_outlived(self, number: int) -> bool:
-        """Whether another reader of the process is known to have ended."""
-        return number < max(self.open_numbers, default=0) and number not in self.open_numbers
-
     def overlaps(self, other: Block | None) -> bool:
         """Whether one process had both calls open at once, which makes them different readers."""
         if other is None or other.process != self.process or other.number == self.number:

@@ -28,6 +28,7 @@ from itertools import takewhile
 from operator import attrgetter
 from typing import Final
 
+from ztransport._broker.storage.namesakes import Namesakes
 from ztransport._broker.wire import Block
 
 SUPERSEDED_SWEEPS_MAX: Final = 10
@@ -35,6 +36,8 @@ SUPERSEDED_SWEEPS_MAX: Final = 10
 
 _INHERITED: Final = 0
 """The reader number of a place that its process has inherited, and not claimed yet."""
+
+_NOBODY: Final = Namesakes()
 
 _OFFSET: Final[Callable[[Subscription], int]] = attrgetter("offset")
 
@@ -98,7 +101,7 @@ class Places:
         self._at_needed = 0
         """How many connected subscribers are at `needed`. It cannot advance before they do."""
         self._by_offset: list[Subscription] = []
-        self._by_name: dict[str | None, list[Subscription]] = {}
+        self._by_name: dict[str | None, Namesakes] = {}
         self._on_removed = on_removed
 
     def oldest(self) -> int:
@@ -107,7 +110,7 @@ class Places:
 
     def of(self, name: str | None) -> list[Subscription]:
         """Return the places of a name."""
-        return [one for one in self._by_name.get(name, ()) if one in self.absent]
+        return self._named(name).places()
 
     def knows(self, name: str | None) -> bool:
         """Whether a name has a place or a connected subscription."""
@@ -126,19 +129,19 @@ class Places:
         self, name: str | None, position: int | None, connection: object, block: Block | None
     ) -> Subscription:
         """Add a subscription. It starts at ``position``, which must be kept, if one is given."""
-        earlier = [one for one in self._namesakes(name) if _is_of_block(one, block)]
+        earlier = list(self._readers(name, block, block.number, block.number + 1)) if block else []
         if earlier:
             start = min(map(_OFFSET, earlier)) if position is None else position
             has_resumed = all(one._has_resumed for one in earlier)
         else:
             start, has_resumed = self._claim(name, position, block)
-        for other in (*earlier, *self._anonymous_elsewhere(name, connection)):
+        # The name's anonymous streams on other connections are presumed dead.
+        for other in (*earlier, *self._named(name).anonymous_elsewhere(connection)):
             if other in self.absent:
                 self.remove(other)
             else:
                 other._replaced_at = max(other.offset, start)
-        joined = self._create(start, name, block)
-        joined._connection = connection
+        joined = self._create(start, name, block, connection)
         # An anonymous stream may have claimed the place that its own failed attempt has left.
         joined._has_resumed = has_resumed and block is not None
         self.connected.add(joined)
@@ -177,7 +180,6 @@ class Places:
     def leave(self, subscription: Subscription, *, may_return: bool = True) -> None:
         """End a subscription. It becomes a place unless it is closed, replaced or has no name."""
         self.connected.remove(subscription)
-        subscription._connection = None
         for place in self.unsubscribed_with(subscription):
             self.remove(place)
         is_over = subscription.is_closed or subscription._is_replaced
@@ -245,14 +247,15 @@ class Places:
         if block is not None:
             self._end_outlived(name, block)
             self._inherit(name, position, block)
-        candidates = self._candidates(name, block)
-        places = [one for one in candidates if one in self.absent]
+        relatives = self._relatives(self.of(name), name, block)
+        places = _candidates(relatives, block)
         if position is not None:
             if places:
                 self.remove(_last_reached(places, position) or min(places, key=_OFFSET))
             return position, bool(places)
-        if not places:
-            return min([self.needed, *map(_OFFSET, self._relatives(name, block))]), False
+        if not places:  # No connected relative is below `needed`.
+            return min([self.needed, *map(_OFFSET, relatives)]), False
+        candidates = _candidates(self._relatives(self._named(name), name, block), block)
         fewest = min(place._passed_over for place in places)
         freshest = sorted((one for one in places if one._passed_over == fewest), key=_OFFSET)
         self.remove(freshest[-1])
@@ -262,38 +265,43 @@ class Places:
         # A connected candidate may be this reader's own stream, whose loss is not noticed yet.
         return min(map(_OFFSET, (freshest[0], *self.connected.intersection(candidates)))), True
 
-    def _relatives(self, name: str | None, block: Block | None) -> list[Subscription]:
-        """Return the subscriptions that may belong to the same process as ``block``."""
-        namesakes = self._namesakes(name)
+    def _relatives(
+        self, some: Iterable[Subscription], name: str | None, block: Block | None
+    ) -> list[Subscription]:
+        """Return those of a name's subscriptions that may belong to the process of ``block``."""
+        namesakes = [one for one in some if not one._is_replaced]
         if block is None:
-            superseded = self.superseded(name)
+            superseded = self.superseded(name) if namesakes else ()
             return [one for one in namesakes if one not in superseded]
         return [one for one in namesakes if (one._block or block).process == block.process]
 
-    def _candidates(self, name: str | None, block: Block | None) -> list[Subscription]:
-        """Return the subscriptions that a new reader may be continuing."""
-        still_open = block.open_numbers if block else ()
-        return [one for one in self._relatives(name, block) if _number(one) not in still_open]
+    def _readers(
+        self, name: str | None, block: Block, first: float = -math.inf, end: float = math.inf
+    ) -> Iterator[Subscription]:
+        """Return the subscriptions of the process of ``block`` whose numbers are in a range."""
+        readers = self._named(name).readers(block.process, first, end)
+        return (one for one in readers if not one._is_replaced)
 
     def _end_outlived(self, name: str | None, block: Block) -> None:
         """Turn the streams of a process's closed readers into places before their resets arrive."""
-        for one in self._processes(name).get(block.process, ()):
-            if one in self.connected and block.has_outlived(_number(one)):
-                self._copy(one)
-                one._replaced_at = math.inf
+        older = self._readers(name, block, end=max(block.open_numbers, default=0))
+        ended = (one for one in older if _number(one) not in block.open_numbers)
+        for one in self._named(name).oldest_first(self.connected.intersection(ended)):
+            self._copy(one)
+            one._replaced_at = math.inf
 
     def _inherit(self, name: str | None, position: int | None, block: Block) -> None:
         """Give a process its predecessor's places, until it has as many subscriptions."""
+        if any(_number(one) not in block.open_numbers for one in self._readers(name, block)):
+            return
         processes = self._processes(name)
         own = processes.pop(block.process, [])
-        larger = [others for others in processes.values() if len(others) > len(own)]
-        is_provided = any(_number(one) not in block.open_numbers for one in own)
-        if is_provided or not larger:
+        if not (larger := [others for others in processes.values() if len(others) > len(own)]):
             return
         predecessor = sorted(self._predecessor(larger, position), key=_OFFSET)
         for one in predecessor[: len(predecessor) - len(own)]:
             place = one if self._is_vacant(one) else self._copy(one)
-            place._block = Block(block.process, _INHERITED)
+            self._by_name[name].hand_over(place, Block(block.process, _INHERITED))
 
     def _predecessor(
         self, processes: list[list[Subscription]], position: int | None
@@ -315,8 +323,11 @@ class Places:
     def _is_vacant(self, subscription: Subscription) -> bool:
         return subscription in self.absent and not subscription._is_interrupted
 
+    def _named(self, name: str | None) -> Namesakes:
+        return self._by_name.get(name, _NOBODY)
+
     def _namesakes(self, name: str | None) -> list[Subscription]:
-        return [one for one in self._by_name.get(name, ()) if not one._is_replaced]
+        return [one for one in self._named(name) if not one._is_replaced]
 
     def _processes(self, name: str | None) -> dict[bytes, list[Subscription]]:
         processes: dict[bytes, list[Subscription]] = {}
@@ -325,16 +336,13 @@ class Places:
                 processes.setdefault(one._block.process, []).append(one)
         return processes
 
-    def _anonymous_elsewhere(self, name: str | None, connection: object) -> list[Subscription]:
-        """Return a name's anonymous streams on other connections, which are presumed dead."""
-        streams = self.connected.intersection(self._by_name.get(name, ()))
-        return [one for one in streams if one._block is None and one._connection != connection]
-
-    def _create(self, offset: int, name: str | None, block: Block | None) -> Subscription:
+    def _create(
+        self, offset: int, name: str | None, block: Block | None, connection: object = None
+    ) -> Subscription:
         created = Subscription(offset, name)
-        created._block = block
+        created._block, created._connection = block, connection
         if name is not None:
-            self._by_name.setdefault(name, []).append(created)
+            self._by_name.setdefault(name, Namesakes()).add(created)
         return created
 
     def _copy(self, original: Subscription) -> Subscription:
@@ -344,6 +352,7 @@ class Places:
 
     def _keep(self, place: Subscription) -> None:
         self.absent[place] = 0
+        self._by_name[place.name].note_absent(place)
         insort(self._by_offset, place, key=_OFFSET)
         if place._is_interrupted:
             self.reserved.add(place)
@@ -370,10 +379,10 @@ def _number(subscription: Subscription) -> int:
     return _INHERITED if subscription._block is None else subscription._block.number
 
 
-def _is_of_block(subscription: Subscription, block: Block | None) -> bool:
-    if block is None or (own := subscription._block) is None:
-        return False
-    return (own.process, own.number) == (block.process, block.number)
+def _candidates(relatives: list[Subscription], block: Block | None) -> list[Subscription]:
+    """Return the subscriptions that a new reader may be continuing."""
+    still_open = block.open_numbers if block else ()
+    return [one for one in relatives if _number(one) not in still_open]
 
 
 def _last_reached(places: Iterable[Subscription], position: int) -> Subscription | None:
