@@ -121,6 +121,17 @@ async def test_deadlines_reach_the_server_and_end_the_call(upstream):
                 await anext(stream)
 
 
+@pytest.mark.parametrize("timeout", [86_400, 365 * 86_400])
+async def test_a_timeout_of_a_day_or_more_reaches_the_server(upstream, timeout):
+    upstream.methods["Left"] = lambda _, context: iter([b"%d" % context.time_remaining()])
+    async with client(upstream.address) as peer:
+        with trio.CancelScope(shield=True):  # The test's own deadline would be the earlier one.
+            left = [await peer.request("a.B/Left", b"", timeout=timeout)]
+            async with peer.open_stream("a.B/Left", timeout=timeout) as stream:
+                left += [message async for message in stream]
+    assert list(map(int, left)) == [pytest.approx(timeout, abs=60)] * 2
+
+
 @pytest.mark.parametrize("is_stream", [False, True])
 async def test_a_cancellation_reaches_the_server(upstream, is_stream):
     upstream.methods["Hang"] = upstream.hang

@@ -35,7 +35,7 @@ async def started(method=echo, make=zt.grpc.server, **arguments):
 
 
 def test_an_unsupported_option_warns_at_the_callers_line():
-    options = [("grpc.keepalive_time_ms", 1), ("grpc.http2.bdp_probe", 0), (b"other", "x")]
+    options = [("grpc.keepalive_time_ms", 50), ("grpc.http2.bdp_probe", 0), (b"other", "x")]
     with pytest.warns(UserWarning, match=r": grpc\.http2\.bdp_probe, other\. ") as caught:
         zt.grpc.server(options=options)
     assert [one.filename for one in caught] == [__file__]
@@ -356,3 +356,9 @@ def test_a_servicer_thread_is_notified_when_its_client_cancels(kind, caplog):
         call.cancel()
         assert ended.wait(TIMEOUT_S)
     assert "failed" not in caplog.text
+
+
+@pytest.mark.parametrize(("asked", "used"), [(49, 50), (43_200_001, 43_200_000)])
+def test_a_time_that_is_out_of_range_is_not_changed_silently(asked, used):
+    with pytest.warns(UserWarning, match=f"keepalive_timeout_ms is {used} instead of {asked}"):
+        _options.parse([("grpc.keepalive_timeout_ms", asked)], None)

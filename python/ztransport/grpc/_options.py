@@ -160,4 +160,8 @@ def _take(given: dict[str, Any], option: str, least: int, most: int) -> int | No
     if (value := given.pop(option)) == -1:
         return most
     check_range(option, value, 0, COUNT_MAX)
-    return max(least, min(int(value), most))
+    clamped = max(least, min(int(value), most))
+    if option.endswith("_ms") and clamped != value < MILLISECONDS_MAX:
+        text = f"the gRPC option {option} is {clamped} instead of {value}"
+        warnings.warn(f"{text}: choose {least} to {most}", stacklevel=2)
+    return clamped

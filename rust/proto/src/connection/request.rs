@@ -187,9 +187,10 @@ impl Connection {
         deadline: Option<Time>,
         metadata: &[u8],
     ) {
+        // A deadline that does not fit is sent as none, so that the peer does not give up early.
         let deadline_ms = deadline.map_or(0, |deadline| {
             let nanos = deadline.saturating_since(self.now);
-            nanos.div_ceil(1_000_000).clamp(1, u32::MAX.into()) as u32
+            u32::try_from(nanos.div_ceil(1_000_000).max(1)).unwrap_or(0)
         });
         let payload = body.as_slice();
         if payload.len() <= FRAGMENT_BYTES_MAX && metadata.is_empty() {

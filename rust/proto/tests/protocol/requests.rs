@@ -158,6 +158,21 @@ fn w_22_a_request_expires_exactly_at_its_deadline() {
 }
 
 #[test]
+fn w_22_a_deadline_that_does_not_fit_the_frame_is_sent_as_none() {
+    let longest = u64::from(u32::MAX);
+    for deadline_ms in [longest - 1, longest, longest + 1] {
+        let mut pair = Pair::with_subject(Limits::default());
+        pair.request(b"question", deadline_ms, 7).unwrap();
+        pair.exchange();
+        let Event::Request { deadline, .. } = pair.acceptor.event() else {
+            panic!("no request has arrived");
+        };
+        let expected = (deadline_ms <= longest).then(|| pair.now.after_millis(deadline_ms));
+        assert_eq!(deadline, expected);
+    }
+}
+
+#[test]
 fn w_22_a_request_that_expires_between_fragments_is_never_started() {
     let mut end = connected_with_subject(Limits::default());
     let body = [

@@ -26,8 +26,8 @@ const BORROW_BYTES_MAX: usize = 64 * 1024;
 /// Most metadata blocks fit in this size, and so need one allocation.
 const METADATA_BYTES_USUAL: usize = 256;
 
-/// A timeout of a day or more is treated as no timeout.
-const TIMEOUT_SECONDS_MAX: f64 = 86_400.0;
+/// A timeout of three centuries or more needs no timer, and could overflow the engine's clock.
+const TIMEOUT_SECONDS_MAX: f64 = 1e10;
 
 /// Shorter timeouts are rounded up to this: the wire format counts milliseconds, and 0 means no
 /// deadline there.
@@ -243,8 +243,7 @@ pub(crate) fn is_plain_metadata(metadata: Option<&Bound<'_, PyAny>>) -> bool {
     })
 }
 
-/// Converts a timeout in seconds to a duration of at least 1 ms; `None` from one day up to
-/// infinity.
+/// Converts a timeout in seconds to a duration of at least 1 ms; `None` if it can never pass.
 #[inline]
 pub(crate) fn timeout(seconds: f64) -> Option<Duration> {
     (seconds < TIMEOUT_SECONDS_MAX)
