@@ -180,7 +180,7 @@ impl Failure {
             reason if error.is_inside_message() => FailureKind::MessageStalled(reason),
             reason => FailureKind::Protocol(reason),
         };
-        Failure::new(kind, error.cause()).with_remedy(error.kind().remedy())
+        Failure::new(kind, error.cause()).with_remedy(error.remedy())
     }
 
     /// Returns the kind of failure, for callers to match on.
@@ -324,37 +324,5 @@ impl From<SendError> for Refusal {
             SendError::BadMetadata => Refusal::Limit("metadata_bytes_max"),
             SendError::Limit(name) => Refusal::Limit(name),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_tls_handshake_error_has_its_own_close_reason() {
-        use tls::ErrorKind::{
-            ALPNRefused, BadCertificate, CertificateExpired, CertificateNotYetValid,
-            CertificateRevoked, CertificateVersion, ClientCertificateRequired, IdentityNotAllowed,
-            NameMismatch, PlaintextPeer, ProtocolVersionRefused, UntrustedIssuer, WrongKeyUsage,
-        };
-        let kinds = [
-            ALPNRefused,
-            BadCertificate,
-            CertificateExpired,
-            CertificateNotYetValid,
-            CertificateRevoked,
-            CertificateVersion,
-            ClientCertificateRequired,
-            IdentityNotAllowed,
-            NameMismatch,
-            PlaintextPeer,
-            ProtocolVersionRefused,
-            UntrustedIssuer,
-            WrongKeyUsage,
-        ];
-        let names: std::collections::BTreeSet<_> = kinds.iter().map(tls_reason).collect();
-        assert_eq!(names.len(), kinds.len());
-        assert!(!names.contains("tls_protocol"));
     }
 }

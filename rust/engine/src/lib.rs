@@ -59,6 +59,7 @@ compile_error!("ztransport is Linux only: on macOS or Windows, use a Linux conta
 mod address;
 pub mod batch;
 mod calls;
+mod close_reasons;
 mod connections;
 mod engine;
 pub mod error;
@@ -74,6 +75,7 @@ pub mod value;
 
 pub use batch::{Batch, PeerEvent, Poll};
 pub use calls::Forward;
+pub use close_reasons::CLOSE_REASONS;
 pub use engine::{Engine, EngineSettings};
 pub use error::{Failure, FailureKind, Refusal};
 pub use keys::{CallKey, ConnectionKey, InboundKey, NodeKey, PeerKey};

@@ -10,6 +10,11 @@ pub(crate) const SLOW_FRAME: &str = "a frame comes too slowly";
 pub(crate) const SLOW_MESSAGE: &str = "a message in fragments comes too slowly";
 pub(crate) const TRUNCATED: &str = "the input ends inside a message";
 
+/// The text with which a peer is refused whose certificate is on a revocation list.
+pub const REVOKED: &str = "the certificate was revoked";
+/// The text with which an unauthenticated peer loses its node id to an authenticated one.
+pub const DISPLACED: &str = "another peer has authenticated with this node id";
+
 /// The cause of a connection error, by category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blame {
@@ -75,6 +80,33 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// Every reason.
+    pub const ALL: [Self; 23] = [
+        Self::BadPreface,
+        Self::BadHello,
+        Self::BadVersion,
+        Self::WrongCluster,
+        Self::IdentityNotAllowed,
+        Self::NoHello,
+        Self::UnknownFrame,
+        Self::BadFlags,
+        Self::BadFrame,
+        Self::WrongState,
+        Self::Oversize,
+        Self::OverWindow,
+        Self::BadCredit,
+        Self::BadSubject,
+        Self::UnknownIds,
+        Self::Flood,
+        Self::SlowFrame,
+        Self::AssemblyFull,
+        Self::Truncated,
+        Self::Silent,
+        Self::PeerFault,
+        Self::NotGrpc,
+        Self::ShuttingDown,
+    ];
+
     /// The label under which statistics count this reason.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -136,9 +168,8 @@ impl Reason {
         }
     }
 
-    /// Advice to the user on how to fix the problem, appended to the error message.
-    #[must_use]
-    pub const fn remedy(self) -> &'static str {
+    /// The advice for this reason's usual cause.
+    const fn remedy(self) -> &'static str {
         match self {
             Self::BadPreface => "check that the peer speaks ZT/1 and that both sides agree on TLS",
             Self::BadHello | Self::BadVersion => "check the versions and limits of both nodes",
@@ -261,6 +292,20 @@ impl Error {
         format!("{}: {source}{}", self.reason(), printable(&self.detail))
     }
 
+    /// Advice to the user on how to fix the problem, appended to the error message.
+    #[must_use]
+    pub fn remedy(&self) -> &'static str {
+        match (self.reason, &*self.detail) {
+            (Reason::IdentityNotAllowed, REVOKED) if self.from_peer => {
+                "the peer's revocation list has this node's certificate: give this node a new one"
+            }
+            (Reason::IdentityNotAllowed, DISPLACED) => {
+                "give this node a certificate, or a node id of its own"
+            }
+            (reason, _) => reason.remedy(),
+        }
+    }
+
     /// The description of the problem, without the remedy. It may contain unescaped text from the
     /// peer.
     #[must_use]
@@ -284,7 +329,7 @@ fn printable(text: &str) -> String {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.cause(), self.reason.remedy())
+        write!(f, "{}; {}", self.cause(), self.remedy())
     }
 }
 
@@ -303,6 +348,15 @@ mod tests {
             (error.blame(), error.code()),
             (Blame::Peer, FaultCode::WrongCluster)
         );
+    }
+
+    #[test]
+    fn the_remedy_for_a_refused_identity_follows_the_cause() {
+        let remedy =
+            |text: &str| Error::from_peer(FaultCode::NotAuthorized, true, text.to_owned()).remedy();
+        assert!(remedy(REVOKED).contains("revocation list"));
+        assert!(remedy(DISPLACED).contains("node id of its own"));
+        assert!(remedy("the node id does not match").contains("the names it must have"));
     }
 
     #[test]

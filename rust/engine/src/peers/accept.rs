@@ -12,6 +12,7 @@ use ztransport_tls::Alpn;
 use super::handshakes::Admission;
 use super::nodes::Nodes;
 use crate::batch::PeerEvent;
+use crate::close_reasons;
 use crate::connections::{Close, Connection, Connections, Filter, Parts};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
@@ -34,17 +35,17 @@ impl<O: Os> Nodes<O> {
         match classify(&error) {
             AcceptFailure::Empty => false,
             AcceptFailure::Skip => {
-                self.count_closed(node, "accept_skipped");
+                self.count_closed(node, close_reasons::ACCEPT_SKIPPED);
                 true
             }
             AcceptFailure::Pause => {
-                self.count_closed(node, "accept_paused");
+                self.count_closed(node, close_reasons::ACCEPT_PAUSED);
                 let remedy = "raise the limit of open files, or lower connections_max";
                 let error = Failure::os("cannot accept connections", &error).with_remedy(remedy);
                 self.push_event(node, PeerKey::default(), PeerEvent::Refused { error });
                 let handshakes = self.get(node).map(|node| &node.handshakes);
                 if let Some(stalled) = handshakes.and_then(|all| all.oldest_stalled(connections)) {
-                    evict(connections, stalled, "handshakes_max");
+                    evict(connections, stalled, close_reasons::HANDSHAKES_MAX);
                 }
                 self.pause(&mut connections.reactor, listener, ACCEPT_PAUSE_NANOS);
                 false
@@ -111,9 +112,9 @@ impl<O: Os> Nodes<O> {
     fn refuse_when_full(&mut self, slot: u32) {
         let node = &mut self.nodes[slot as usize];
         node.counters.accepted += 1;
-        node.count_closed("connections_max");
+        node.count_closed(close_reasons::CONNECTIONS_MAX);
         let text = format!("{} connections are open", node.accepted_open);
-        let error = Failure::new(FailureKind::Limit("connections_max"), text)
+        let error = Failure::new(FailureKind::Limit(close_reasons::CONNECTIONS_MAX), text)
             .with_remedy("raise Limits.connections_max, or add a server");
         self.push_event(slot, PeerKey::default(), PeerEvent::Refused { error });
     }

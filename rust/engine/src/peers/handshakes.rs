@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use ztransport_proto::time::Time;
 
+use crate::close_reasons::{HANDSHAKES_MAX, HANDSHAKES_PER_SOURCE_MAX};
 use crate::connections::{Connection, Connections};
 use crate::keys::ConnectionKey;
 use crate::limits::{
@@ -81,9 +82,9 @@ impl Handshakes {
         // the same address.
         let (pending, limit) = match source.and_then(|source| self.by_source.get(&source)) {
             Some(own) if own.connections.len() >= limits.handshakes_per_source_max => {
-                (own, "handshakes_per_source_max")
+                (own, HANDSHAKES_PER_SOURCE_MAX)
             }
-            _ if self.count() >= limits.handshakes_max.max(1) => (&self.all, "handshakes_max"),
+            _ if self.count() >= limits.handshakes_max.max(1) => (&self.all, HANDSHAKES_MAX),
             _ => return Admission::Admit,
         };
         let stalled = pending.oldest_stalled(connections, pending.silent_nanos(connections));

@@ -91,6 +91,22 @@ pub enum Limit {
 }
 
 impl Limit {
+    /// Every limit.
+    pub const ALL: [Self; 12] = [
+        Self::ConnectionBytes,
+        Self::Window,
+        Self::RequestCount,
+        Self::SubjectCount,
+        Self::StreamCount,
+        Self::Subjects,
+        Self::HandlerBytes,
+        Self::Calls,
+        Self::Streams,
+        Self::Openings,
+        Self::SendBuffer,
+        Self::Connection,
+    ];
+
     /// The limit's label in statistics: the name of its setting, if it has one.
     #[must_use]
     pub const fn name(self) -> &'static str {
