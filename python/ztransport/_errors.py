@@ -430,7 +430,7 @@ class ProtocolVersionRefused(TLSError):
 
 
 class ALPNRefused(TLSError):
-    """The two sides share no application protocol."""
+    """The two sides share no application protocol, or a proxy that ends TLS has confirmed none."""
 
 
 class HandshakeTimeout(TLSError, TimeoutError):

@@ -239,7 +239,8 @@ impl ErrorKind {
             ErrorKind::TLSPeer => "switch TLS off there or on here",
             ErrorKind::ProtocolVersionRefused => "let the peer speak TLS 1.3",
             ErrorKind::ALPNRefused => {
-                "let both sides offer zt/1, or h2 for gRPC; a REST client must switch to gRPC"
+                "let both sides offer zt/1, or h2 for gRPC, also a proxy that ends TLS between them \
+                 (in nginx: ssl_alpn zt/1); a REST client must switch to gRPC"
             }
             ErrorKind::NothingShared => {
                 "add what the peer offers to groups (such as SECP384R1) or cipher_suites, \
