@@ -132,7 +132,7 @@ def test_a_call_that_is_interrupted_as_it_wakes_the_loop_is_cancelled(run):
         with node.connect(node.address) as peer, peer.open_stream("echo") as stream:
             try:
                 interrupt_after("send")
-                stream.receive_parts()
+                stream.receive_parts(allocate=lambda size: bytearray(size))  # This uses the loop.
             except KeyboardInterrupt:
                 stream.send_parts([b"kept"])
             stream.finish()
