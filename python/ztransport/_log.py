@@ -186,6 +186,14 @@ class Log:
         text = "a dropped stream on %r ends with %d messages unacknowledged: %s"
         self._peers.write(logging.WARNING, (text, subject, count, why), (subject, text))
 
+    def withheld(self, subject: str, count: int) -> None:
+        """Log that a stream was closed normally with its last message unacknowledged."""
+        text = (
+            "a stream on %r is closed with message %d unacknowledged, so its sender takes that for "
+            "unprocessed: read the stream to its end, or call acknowledge(%d) first"
+        )
+        self._peers.write(logging.WARNING, (text, subject, count, count), (subject, text))
+
     def query_reset(self, subject: str) -> None:
         """Log that a partly read, dropped stream has given up its slot."""
         with suppress(Exception):  # Log handlers are application code, and may raise.

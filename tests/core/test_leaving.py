@@ -7,7 +7,8 @@ import trio
 
 import ztransport as zt
 from tests.support.backends import TrioBackend, every_backend, open_node, pair
-from tests.support.waiting import until
+from tests.support.blocking import connected
+from tests.support.waiting import block_until, until
 
 TRIO = TrioBackend()
 
@@ -110,6 +111,37 @@ async def test_close_does_not_acknowledge_a_last_message_whose_failure_was_caugh
             stream.close()
         await until(lambda: counts)
     assert counts == [2]
+
+
+@pytest.mark.parametrize("ending", ["leave", "acknowledge", "read on"])
+async def test_leaving_with_an_unacknowledged_message_logs_the_remedy(ending, caplog):
+    async with pair(TRIO) as (server, peer):
+        server.handle_stream("ask", lambda _: b"answer")
+        async with peer.open_stream("ask") as stream:
+            stream.finish()
+            await anext(stream)
+            if ending == "acknowledge":
+                stream.acknowledge(1)
+            elif ending == "read on":
+                await anext(stream, None)
+    assert ("acknowledge(1)" in caplog.text) == (ending == "leave")
+
+
+def test_leaving_a_blocking_stream_acknowledges_nothing_and_logs_the_remedy(caplog):
+    def answer(stream):
+        stream.send(b"answer")
+        with suppress(zt.HandlerFailure):
+            stream.acknowledged(1)
+        counts.append(stream.acknowledged_count)
+
+    counts = []
+    with connected() as (node, peer):
+        node.handle_stream("ask", answer)
+        with peer.open_stream("ask") as stream:
+            stream.finish()
+            next(stream)
+        block_until(lambda: counts and "acknowledge(1)" in caplog.text)
+    assert counts == [0]
 
 
 async def test_left_streams_free_their_slots():

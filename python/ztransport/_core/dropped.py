@@ -32,6 +32,7 @@ class DroppedStreams:
 
     def __init__(self, loop: _loop.Loop, limits: Limits) -> None:
         self._loop, self._limits = loop, limits
+        self.log = loop.log
         self.slots = StreamSlots(loop)
         self._discarded: dict[PeerHandle, dict[Stream, int]] = {}
         """The uploads that are kept, with the number of messages that each has discarded."""
@@ -51,7 +52,7 @@ class DroppedStreams:
 
     def _release(self, stream: Stream, why: str) -> None:
         if (count := stream.sent_count - stream.acknowledged_count) > 0:
-            self._loop.log.stream_cut(stream.subject, count, why)
+            self.log.stream_cut(stream.subject, count, why)
         stream._release()
 
     async def _keep(self, stream: Stream) -> None:

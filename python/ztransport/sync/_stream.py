@@ -129,7 +129,11 @@ class StreamMethods(Block[awaited.Stream]):
             or hasattr(inner, "_sink")
         ):
             return False
-        return self._engine.call(inner._leave) is not NotImplemented
+        if self._engine.call(inner._leave) is NotImplemented:
+            return False
+        if inner._has_withheld:
+            self._loop.soon_if_running(inner._log_withheld)
+        return True
 
     def __iter__(self) -> Self:
         """Iterate over the peer's messages."""

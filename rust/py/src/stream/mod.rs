@@ -270,6 +270,15 @@ impl StreamCore {
         self.state.lock().is_unconfirmed_upload()
     }
 
+    /// Whether this side has closed its own stream normally, with a message that it has read, and
+    /// has neither held nor acknowledged.
+    #[getter]
+    fn _has_withheld(&self) -> bool {
+        let state = self.state.lock();
+        let is_owed = !state.ledger.is_settled() && !state.ledger.is_holding();
+        is_owed && state.left && !state.is_served && state.failure.is_none()
+    }
+
     /// Whether this node has begun its graceful shutdown.
     #[getter]
     fn is_draining(&self, py: Python<'_>) -> PyResult<bool> {
