@@ -5,8 +5,6 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
-from ztransport._group.pool import PROBE_SUBJECT
-
 OPEN: Final = "zt/lane"
 """The request that opens the lane of a `NUMBER`. Its reply is a `LAYOUT`, or empty: no lanes."""
 
@@ -18,7 +16,7 @@ refuses the opening as it would the next message, which saves sending that messa
 STOPPING: Final = "zt/stopping"
 """A broker's request to a gateway, which replies once it has nothing queued for that broker."""
 
-PROBE: Final = PROBE_SUBJECT
+PROBE: Final = "zt/probe"
 """A group's request with a `NUMBER`, which a gateway returns once that broker has responded. An
 empty reply or `NoHandler` shows only that the gateway itself responds.
 """
