@@ -46,6 +46,37 @@ def test_only_a_list_that_takes_the_place_of_a_newer_one_gets_a_warning(root, lo
 
 
 @pytest.mark.parametrize("is_root", [False, True])
+def test_an_older_list_adds_its_revocations_and_only_a_newer_one_lifts_any(root, load, is_root):
+    ca, rest = (root, b"") if is_root else (Issued("issuing", root), root.crl())
+    first, second, good = leaves = [Issued("leaf", ca) for _ in range(3)]
+    material = None
+    for lists, expected in [
+        (ca.crl([first.serial], age=2), [first]),
+        (ca.crl([second.serial], age=4), [first, second]),
+        (ca.crl(age=5), [first, second]),
+        (ca.crl(age=3), [first]),
+        (ca.crl(age=1), []),
+    ]:
+        material = load(rest, lists, after=material)
+        assert [one for one in leaves if "was revoked" in one.refusal(material)] == expected
+        assert good.refusal(material) == ""
+
+
+def test_a_revocation_outlasts_a_gap_before_the_older_list(root, load):
+    leaf, other = Issued("leaf", root), Issued("other")
+    material = None
+    for lists in root.crl([leaf.serial]), other.crl(), root.crl(age=24):
+        material = load(lists, after=material)
+    assert "was revoked" in leaf.refusal(material)
+
+
+def test_a_list_that_only_still_revokes_has_no_expiry(root, load):
+    before = load(root.crl([Issued("leaf", root).serial], left=1))
+    ((*_, end),) = load(root.crl(age=24, left=48), after=before)._crl_periods()
+    assert end > before._crl_periods()[0][-1]
+
+
+@pytest.mark.parametrize("is_root", [False, True])
 def test_an_expired_list_is_ignored_if_it_has_a_successor(root, load, is_root):
     ca, rest = (root, b"") if is_root else (Issued("issuing", root), root.crl())
     released, revoked = Issued("leaf", ca), Issued("leaf", ca)
@@ -304,7 +335,7 @@ def test_a_list_file_may_end_with_the_terminator_of_a_c_string(root, load):
 async def test_a_new_list_applies_although_the_rest_of_its_file_is_refused(root, tmp_path):
     leaf = Issued("leaf", root)
     (file := tmp_path / "all.crl").write_bytes(root.crl(age=2))
-    tls = Issued("leaf", root).tls(trust=[root.pem], crl_paths=[file])
+    tls = Issued("leaf", root).tls(trust=[root.pem], crl_paths=[file], client_auth="required")
     async with open_node(TrioBackend(), tls=tls) as node:
         file.write_bytes(root.crl([leaf.serial]) + root.crl(encoding=Encoding.DER))
         with pytest.raises(zt.ConfigurationError, match="binary data"):
@@ -330,7 +361,12 @@ async def test_a_failed_reload_admits_only_whom_the_old_or_the_new_trust_does(ro
     own, leaves = Issued("leaf", root), [Issued("leaf", ca) for ca in cas]
     (file := tmp_path / "all.crl").write_bytes(root.crl(age=2) + cas[0].crl(age=2))
     keys, trusts = [own.key_pem], [root.pem]
-    tls = own.tls(private_key=lambda: keys[-1], trust=[lambda: trusts[-1]], crl_paths=[file])
+    tls = own.tls(
+        private_key=lambda: keys[-1],
+        trust=[lambda: trusts[-1]],
+        crl_paths=[file],
+        client_auth="required",
+    )
     async with open_node(TrioBackend(), tls=tls) as node:
         assert leaves[0].refusal(node._rotation.material) == ""
         keys.append(root.key_pem)
@@ -346,7 +382,7 @@ async def test_a_failed_reload_admits_only_whom_the_old_or_the_new_trust_does(ro
 async def test_a_first_list_applies_despite_a_bad_key_with_the_default_trust(root, tmp_path):
     own, ca = Issued("leaf", root), Issued("issuing", root)
     (file := tmp_path / "all.crl").write_bytes(root.crl())
-    tls = own.tls(root, private_key=[own.key_pem].pop, crl_paths=[file])
+    tls = own.tls(root, private_key=[own.key_pem].pop, crl_paths=[file], client_auth="required")
     async with open_node(TrioBackend(), tls=tls) as node:
         file.write_bytes(root.crl() + ca.crl())
         with pytest.raises(IndexError):

@@ -23,6 +23,9 @@ pub(crate) const CRLS_OPTION: &str = "crl_paths";
 pub(crate) struct Crls {
     /// The CRLs, sorted newest first, because the first that covers a certificate must be current.
     crls: Vec<Arc<Crl>>,
+    /// Earlier CRLs that have left the sources without a successor. They still revoke, so that an
+    /// older CRL lifts nothing. They cover no certificate, so their expiry refuses nobody.
+    retained: Vec<Arc<Crl>>,
     /// Each source, and whether it is the node's own rather than inherited.
     sources: Vec<(Source, bool)>,
     /// Whether every certificate on a path must be covered by a CRL.
@@ -57,6 +60,7 @@ impl Crls {
         let inherited = (options.inherited_revocation_lists.iter()).map(|one| (one.clone(), false));
         let before = Self {
             crls: in_force.map_or_else(Vec::new, |old| old.crls.clone()),
+            retained: Vec::new(),
             sources: own.chain(inherited).collect(),
             is_mandatory: !options.revocation_lists.is_empty(),
             algorithms: *algorithms,
@@ -79,7 +83,12 @@ impl Crls {
             }
             crls.push(Arc::new(crl));
         }
-        Ok(before.with(crls))
+        let is_kept = |old: &&Arc<Crl>| !crls.iter().any(|new| new.may_succeed(old));
+        let earlier = in_force.into_iter().flat_map(Self::revoking);
+        Ok(Self {
+            retained: earlier.filter(is_kept).cloned().collect(),
+            ..before.with(crls)
+        })
     }
 
     /// Adds the valid CRLs that are new in the sources; `None` if there is none. An old CRL stays
@@ -146,6 +155,13 @@ impl Crls {
         self.crls.iter()
     }
 
+    /// The CRLs whose entries are in force.
+    fn revoking(&self) -> impl Iterator<Item = &Arc<Crl>> {
+        let is_ignored = |crl: &Arc<Crl>| crl.is_leftover && self.has_successor(crl);
+        let current = self.iter().filter(move |crl| !is_ignored(crl));
+        current.chain(&self.retained)
+    }
+
     /// The CRLs that are newer than `crl`, which is one of these.
     fn newer_than(&self, crl: &Arc<Crl>) -> impl Iterator<Item = &Arc<Crl>> {
         self.iter().take_while(|other| !Arc::ptr_eq(other, crl))
@@ -163,6 +179,7 @@ impl Crls {
     pub(crate) fn emptied(&self) -> Self {
         Self {
             is_mandatory: false,
+            retained: Vec::new(),
             ..self.with(Vec::new())
         }
     }
@@ -229,11 +246,9 @@ impl Crls {
         issuer: Option<&Certificate>,
     ) -> Result<(), Error> {
         let lists_it = |crl: &&Arc<Crl>| {
-            crl.lists(certificate.serial())
-                && certificate.has_issuer(&crl.header.issuer)
-                && !(crl.is_leftover && self.has_successor(crl))
+            crl.lists(certificate.serial()) && certificate.has_issuer(&crl.header.issuer)
         };
-        for crl in self.iter().filter(lists_it) {
+        for crl in self.revoking().filter(lists_it) {
             match issuer.filter(|issuer| !crl.is_issued_by(issuer)) {
                 None => return Err(revoked(certificate, "")),
                 Some(issuer) if self.may_have_moved(certificate, issuer, crl) => {
@@ -279,8 +294,8 @@ fn expired(crl: &Crl) -> Error {
 
 fn rolled_back(new: &Crl, old: &Crl) -> String {
     format!(
-        "{}: the revocation list of {} from {} is older than the one from {} that it replaces, so \
-         certificates that were revoked in between are accepted again; fetch the newest list",
+        "{}: the revocation list of {} from {} is older than the one from {} that it replaces, \
+         whose revocations stay in force until the node restarts; fetch the newest list",
         new.file, new.header.issuer, new.header.this_update, old.header.this_update
     )
 }
