@@ -43,6 +43,15 @@ _OWN: Final = ("certificate_chain", "private_key", "client_certificate_chain", "
 _logger = logging.getLogger("ztransport")
 
 
+class Unstated(str):
+    """A default that equals its text, but shows that the user has not chosen it."""
+
+    __slots__ = ()
+
+
+_NO_CLIENT_AUTH: Final[Any] = Unstated("none")
+
+
 @dataclass(frozen=True, kw_only=True)
 class TLSConfig:
     """Certificates, key and trust of a node, from files, from bytes, or fetched at run time.
@@ -92,8 +101,11 @@ class TLSConfig:
     or a function that returns bytes. Only version 3 certificates with CA:TRUE act as CAs. Others
     are pins: they match exactly the peer's certificate, and replace the host name check.
     """
-    client_auth: ClientAuth = "none"
-    """Whether a listener requests or requires a certificate from dialers."""
+    client_auth: ClientAuth = _NO_CLIENT_AUTH
+    """Whether a listener requests or requires a certificate from dialers.
+
+    A public CA admits only clients whose names are granted, as in ``allowed_identities``.
+    """
     verify_hostname: bool = True
     """Whether a dialer compares the name it dials with the listener's certificate (RFC 9525)."""
     allowed_identities: Sequence[str] = ()
@@ -133,7 +145,10 @@ class TLSConfig:
       below a trusted CA. Faults of the node's own certificate are only warnings.
     """
     crl_paths: Sequence[str | PathLike[str]] = ()
-    """Files of revocation lists. If there are any, each CA above a peer needs a current one."""
+    """Files of revocation lists. If there are any, each CA above a peer needs a current one.
+
+    A listener must then state ``client_auth``: ``"none"`` if they are only for dialled servers.
+    """
     accept: Accept = "tls"
     """Whether listeners accept TLS, plaintext or both, unless ``open_node`` overrides it."""
     dial: Dial = "tls"
@@ -273,6 +288,11 @@ class TLSConfig:
         other = copy.copy(self)
         vars(other).update(changes)
         return other
+
+
+def for_both_sides(tls: TLSConfig | None) -> TLSConfig | None:
+    """Return the settings of a proxy, whose revocation lists are known to check dialled servers."""
+    return tls._with(client_auth=str(tls.client_auth)) if isinstance(tls, TLSConfig) else tls
 
 
 def _file(given: object) -> Path | None:

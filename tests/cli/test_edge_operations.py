@@ -214,14 +214,13 @@ def test_every_risky_setting_logs_a_warning_at_startup(stage, upstream):
         assert words in log
 
 
-def test_an_edge_warns_of_public_client_cas_new_token_keys_and_unused_settings(stage, upstream):
-    options = ["--client-auth=required", "--trust=system", "--allowed-identity=**"]
+def test_an_edge_warns_of_new_token_keys_and_unused_settings(stage, upstream):
+    options = ["--client-auth=required", "--trust=system", "--allowed-identity=*.example"]
     options += [f"--upstream={upstream.address}", "--upstream-trust=system", "--group=X25519"]
     stage.run("users", "set", "users", "ada", stdin="secret\n")
     options += ["--users=users", "--token-endpoint=127.0.0.1:0", "--token-keys=mistyped"]
     stage.edge(f"--certificate-chain={stage.chain}", f"--private-key={stage.key}", *options)
     log = (stage.folder / "edge.log").read_text()
-    assert "--client-auth required with --trust system admits everybody" in log
     assert "--allowed-identity grants apply to clients only: with --upstream-trust" in log
     assert "--allowed-identity cannot apply to --token-endpoint" in log
     assert "--token-keys mistyped does not exist" in log

@@ -3,12 +3,15 @@
 import itertools
 
 import pytest
+import trio
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 import ztransport as zt
+from tests.support.backends import TrioBackend, open_node
 from tests.support.key_stores import store_of
+from tests.support.tls import LOOPBACK, config
 from ztransport import certs
 from ztransport._core.tls_reload import Rotation
 from ztransport.cli._edge_upstream import UPSTREAM, upstream_arguments
@@ -62,6 +65,23 @@ def test_a_client_certificate_for_upstreams_changes_neither_trust_nor_revocation
     assert (is_trusted(tls, good), is_trusted(tls, other.issue(["stranger"]))) == (True, False)
     tls = upstream_tls(**options, crl=[str(tmp_path / "crl.pem")])
     assert (is_trusted(tls, good), is_trusted(tls, revoked)) == (True, False)
+
+
+@pytest.mark.slow
+async def test_renewing_the_listeners_chain_ends_no_connection_to_an_upstream(authority, tmp_path):
+    chain, key = map(str, authority.issue("edge").write(tmp_path, "own"))
+    options = {"certificate_chain": chain, "private_key": key}
+    tls = upstream_tls(**options, upstream_certificate_chain=chain, upstream_private_key=key)
+    async with (
+        open_node(TrioBackend(), tls=config(authority.issue(LOOPBACK))) as upstream,
+        open_node(TrioBackend(), None, tls=tls) as edge,
+    ):
+        upstream.handle("echo", lambda message: message.payload)
+        peer = await edge.connect(upstream.address, pooled=False)
+        certs.create_authority("next").issue("edge").write(tmp_path, "own")
+        await edge.reload_tls()
+        await trio.sleep(11)  # A removal of trust would have taken effect.
+        assert await peer.request("echo", b"x") == b"x"
 
 
 @pytest.mark.slow

@@ -2,13 +2,14 @@
 
 import pytest
 
+import ztransport as zt
 from ztransport.cli import tls_check
 from ztransport.cli._edge_callers import CALLERS, authentication_of
 from ztransport.cli._edge_upstream import UPSTREAM
 from ztransport.cli._node import node_table
 from ztransport.cli._server import BROKERS, SERVER, server_arguments
 from ztransport.cli._settings import Settings
-from ztransport.cli._unused_tls import warn_of_unused_tls
+from ztransport.cli._unused_tls import check_unused_tls
 
 TABLES = {
     "request": (),
@@ -27,7 +28,7 @@ def settings_of(command, words):
     ("command", "words", "flags"),
     [
         ("broker", "", ""),
-        ("broker", "trust=ca crl=list close_at_expiry=1", "--crl --close-at-expiry --trust"),
+        ("broker", "trust=ca close_at_expiry=1", "--close-at-expiry --trust"),
         ("broker", "trust=ca crl=list close_at_expiry=1 client_auth=optional", ""),
         ("broker", "trust=ca crl=list allowed_identity=a", ""),
         ("broker", "trust=ca profile=strict", ""),
@@ -50,15 +51,30 @@ def settings_of(command, words):
     ],
 )
 def test_exactly_the_options_without_effect_are_logged(command, words, flags, caplog):
-    warn_of_unused_tls(settings_of(command, words))
+    check_unused_tls(settings_of(command, words))
     assert [each.partition(" has no effect")[0] for each in caplog.messages] == flags.split()
 
 
-@pytest.mark.parametrize("dial", ["tls", "plaintext"])
-@pytest.mark.parametrize("command", ["broker", "gateway", "edge"])
-def test_a_server_with_a_revocation_list_names_the_missing_option(command, dial, caplog):
-    assert server_arguments(settings_of(command, f"crl=list dial={dial}"))["tls"].crl_paths
+@pytest.mark.parametrize("command", ["gateway", "edge"])
+def test_a_server_whose_list_checks_only_dialled_servers_names_the_missing_option(command, caplog):
+    assert server_arguments(settings_of(command, "crl=list"))["tls"].crl_paths
     assert "no client is asked for a certificate: give --client-auth" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        ("broker", ""),
+        ("broker", "client_auth=none"),
+        ("broker", "client_auth=required accept=plaintext"),
+        ("gateway", "dial=plaintext"),
+        ("edge", "dial=plaintext client_auth=none"),
+        ("request", "dial=plaintext"),
+    ],
+)
+def test_a_revocation_list_that_checks_nobody_is_refused(command, words):
+    with pytest.raises(zt.ConfigurationError, match="--crl checks nobody, as"):
+        check_unused_tls(settings_of(command, f"crl=list {words}"))
 
 
 @pytest.mark.parametrize(("url", "is_unused"), [("file:keys", True), ("https://a.test", False)])

@@ -1,47 +1,126 @@
-"""A listener warns if it admits more than it seems to, and the setting that it names closes it."""
+"""A listener refuses to start, or warns, if it would admit more than it seems to."""
+
+import base64
+import dataclasses
+import pickle
+from datetime import UTC, datetime
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
 
 import ztransport as zt
-from tests.support.backends import TrioBackend, open_node
+import ztransport.grpc
+from tests.support.backends import CLUSTER, TrioBackend, open_node
 from tests.support.openssl import needs_openssl, shell
+from tests.support.pki import Issued
 from tests.support.tls import LOOPBACK, config
+from ztransport.broker import open_broker
 from ztransport.certs import create_authority
+from ztransport.gateway import open_gateway
 
 BOUND_IDS = {"node_identities": {"*": "{node_id}.example"}}
 REQUIRED = {"client_auth": "required"}
+ISRG_ROOT_X2 = "As2b1Z+AgwrsCUrzFko+XM93rN5nBQ0dB7bcFvtaixTb4nFgxLpFlRGJjuoG3/cqFg=="
+"""The public key of a root of Let's Encrypt."""
 
 
 @pytest.fixture
-def public(tmp_path, monkeypatch):
-    """Return the system's only CA."""
-    ca = create_authority("public")
-    (tmp_path / "system.pem").write_bytes(ca.certificate_pem)
+def public():
+    """Return a CA certificate with the key of a real public root."""
+    key = ec.EllipticCurvePublicKey.from_encoded_point(
+        ec.SECP384R1(), base64.b64decode(ISRG_ROOT_X2)
+    )
+    signer, name = Issued("signer"), x509.Name.from_rfc4514_string("CN=public")
+    dates = datetime(2020, 1, 1, tzinfo=UTC), datetime(2200, 1, 1, tzinfo=UTC)
+    builder = x509.CertificateBuilder(signer.name, name, key, 1, *dates)
+    builder = builder.add_extension(x509.BasicConstraints(True, None), critical=True)
+    return builder.sign(signer.key, hashes.SHA256()).public_bytes(Encoding.PEM)
+
+
+@pytest.fixture
+def company(public, tmp_path, monkeypatch):
+    """Return a private CA that is in the system's store, next to a public one."""
+    ca = create_authority("company")
+    (tmp_path / "system.pem").write_bytes(public + ca.certificate_pem)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system.pem"))
     monkeypatch.delenv("SSL_CERT_DIR", raising=False)
     return ca
 
 
-@pytest.mark.parametrize(
+any_name_or_not = pytest.mark.parametrize(
     ("settings", "is_wide"),
     [
         (REQUIRED, True),
         ({"client_auth": "optional"}, True),
-        ({**REQUIRED, "trust": ["system"]}, True),
         ({"allowed_identities": ["!old.example"]}, True),
         ({"allowed_identities": ["a.example", "**"]}, True),
         ({"node_identities": {"*": "{node_id}"}}, True),
         ({"role_identities": {"*": "{role}.example"}}, True),
         ({}, False),
-        ({"trust": ["system"]}, False),
         ({**REQUIRED, "allowed_identities": ["*.example"]}, False),
         (BOUND_IDS, False),
     ],
 )
-async def test_a_listener_warns_once_if_any_name_from_a_system_ca_is_enough(
-    public, caplog, settings, is_wide
+
+
+async def refusal(tls, **settings):
+    """Return why a node that has opened does not listen, or an empty string."""
+    async with open_node(TrioBackend(), None, tls=tls, **settings) as node:
+        try:
+            await node.listen("127.0.0.1:0")
+        except zt.ConfigurationError as error:
+            assert node.address == ""
+            return str(error)
+    return ""
+
+
+@any_name_or_not
+async def test_a_listener_does_not_start_if_any_name_from_only_public_cas_is_enough(
+    authority, public, settings, is_wide
 ):
-    tls = config(public.issue(LOOPBACK), **settings)
+    found = await refusal(config(authority.issue(LOOPBACK), trust=[public], **settings))
+    assert ("only public CAs are trusted, such as CN=public" in found) == bool(found) == is_wide
+
+
+@any_name_or_not
+async def test_a_listener_does_not_start_if_it_trusts_the_system_without_grants(
+    company, settings, is_wide
+):
+    found = await refusal(config(company.issue(LOOPBACK), trust=["chain", "system"], **settings))
+    assert ('trust=["system"] would admit everybody' in found) == bool(found) == is_wide
+
+
+@pytest.mark.asyncio
+async def test_a_grpc_server_does_not_start_with_only_public_cas(authority, public):
+    server, leaf = zt.grpc.server(), authority.issue(LOOPBACK)
+    credentials = zt.grpc.ssl_server_credentials([(leaf.key_pem, leaf.chain_pem)], public, True)
+    server.add_secure_port("127.0.0.1:0", credentials)
+    with pytest.raises(zt.ConfigurationError, match="only public CAs"):
+        await server.start()
+
+
+@pytest.mark.usefixtures("company")
+async def test_a_public_ca_next_to_a_private_one_gets_no_warning_and_fails_no_reload(
+    authority, public, caplog
+):
+    trusted = [public, authority.certificate_pem]
+    tls = config(authority.issue(LOOPBACK), trust=[lambda: b"".join(trusted)], **REQUIRED)
+    async with open_node(TrioBackend(), tls=tls) as node:
+        await node.connect(node.address, pooled=False)
+        assert caplog.messages == []
+        trusted.pop()
+        await node.reload_tls()
+    assert "they admit no client unless names are granted" in caplog.text
+
+
+@any_name_or_not
+async def test_a_listener_warns_once_if_any_name_from_a_system_ca_is_enough(
+    company, caplog, settings, is_wide
+):
+    tls = config(company.issue(LOOPBACK), **settings)
     async with open_node(TrioBackend(), None, tls=tls) as node:
         assert caplog.messages == []
         await node.listen("127.0.0.1:0")
@@ -49,19 +128,54 @@ async def test_a_listener_warns_once_if_any_name_from_a_system_ca_is_enough(
     assert ['allowed_identities=["PATTERN"]' in one for one in caplog.messages] == is_wide * [True]
 
 
-async def test_a_private_ca_gets_no_warning_until_a_reload_adds_a_system_ca(public, caplog):
-    trusted = [create_authority("public").certificate_pem]
-    tls = config(public.issue(LOOPBACK), trust=[lambda: b"".join(trusted)], **REQUIRED)
+async def test_a_private_ca_gets_no_warning_until_a_reload_adds_a_system_ca(company, caplog):
+    trusted = [create_authority("company").certificate_pem]
+    tls = config(company.issue(LOOPBACK), trust=[lambda: b"".join(trusted)], **REQUIRED)
     async with open_node(TrioBackend(), tls=tls) as node:
         assert caplog.messages == []
-        trusted.append(public.certificate_pem)
+        trusted.append(company.certificate_pem)
         await node.reload_tls()
-    assert "from CN=public, which leads to a system CA" in caplog.text
+    assert "from CN=company, which leads to a system CA" in caplog.text
+
+
+@pytest.fixture
+def with_list(authority, tmp_path):
+    (path := tmp_path / "ca.crl").write_bytes(authority.revoke([]))
+    return config(authority.issue(LOOPBACK), crl_paths=[path])
+
+
+@pytest.mark.parametrize(
+    ("settings", "words"),
+    [
+        ({}, "checks no client"),
+        ({"accept": "permissive"}, "checks no client"),
+        ({"client_auth": "none", "dial": "plaintext"}, "checks nobody"),
+        ({**REQUIRED, "accept": "plaintext", "dial": "plaintext"}, "checks nobody"),
+        ({"client_auth": "none"}, ""),
+        ({"client_auth": "optional", "dial": "plaintext"}, ""),
+        ({"allowed_identities": ["!old.example"]}, ""),
+        ({"accept": "plaintext"}, ""),
+    ],
+)
+async def test_a_listener_with_a_revocation_list_must_check_somebody(with_list, settings, words):
+    found = await refusal(pickle.loads(pickle.dumps(dataclasses.replace(with_list, **settings))))
+    assert words in found
+    assert bool(found) == bool(words)
+
+
+async def test_a_gateways_revocation_list_is_known_to_check_its_brokers(authority, with_list):
+    own = {"cluster": CLUSTER, "node_id": "b", "tls": config(authority.issue(LOOPBACK))}
+    async with open_broker("127.0.0.1:0", **own) as broker:
+        settings = {"cluster": CLUSTER, "node_id": "g", "tls": with_list}
+        async with open_gateway(
+            "127.0.0.1:0", brokers=[broker.node.address], **settings
+        ) as gateway:
+            assert gateway.node.address
 
 
 @needs_openssl
 @pytest.mark.slow
-@pytest.mark.usefixtures("public")
+@pytest.mark.usefixtures("company")
 async def test_an_issuing_ca_below_a_system_root_gets_the_warning(authority, tmp_path, caplog):
     new = "openssl req -x509 -newkey ed25519 -nodes"
     shell(f"{new} -subj /CN=root -keyout key -out system.pem", tmp_path)

@@ -1,6 +1,7 @@
-"""Warns of a listener that admits more clients than its settings suggest.
+"""Checks whom a listener admits.
 
-Each of these setups has valid uses, such as a migration to TLS, so none is refused.
+Settings that cannot do what they say stop the start. Those with valid uses, such as a migration to
+TLS, get a warning. A reload never fails here, because that would hold back a renewed certificate.
 """
 
 from __future__ import annotations
@@ -10,20 +11,24 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
+from ztransport._errors import ConfigurationError
+from ztransport.security import Unstated
+
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Iterator
 
     from ztransport._ztransport import Material
     from ztransport.config import Accept
     from ztransport.security import TLSConfig
 
 is_command: Final = ContextVar("is_command", default=False)
-"""Whether a command opens the node, so that warnings must name its options."""
+"""Whether a command opens the node, so that messages must name its options."""
 
 _SPELLINGS: Final = {
     "accept": ('accept="{}"', "--accept {}"),
     "client_auth": ('client_auth="{}"', "--client-auth {}"),
     "trust": ('trust=["{}"]', "--trust {}"),
+    "crl": ("crl_paths", "--crl"),
     "grant": ('allowed_identities=["{}"]', "--allowed-identity {}"),
 }
 """How a program and a command write each setting."""
@@ -38,13 +43,26 @@ class Admission:
         self._tls = tls
         self._is_command = is_command.get()
         self._listener: tuple[str, Accept] | None = None
+        self._admits_any_name = False
+        self._sole_public_ca: str | None = None
         self._system_ca: str | None = None
         self._logged: list[str] = []
+        self.grants_names = False
+        """Whether only peers with certain names in their certificates are admitted."""
 
     def inspect(self, material: Material) -> None:
-        """Compare newly loaded trust with the system's CAs. This reads files, so it blocks."""
-        if self._tls is not None and _authenticates_any_name(self._tls):
+        """Record what newly loaded settings trust. This reads the system's CAs, so it blocks."""
+        self.grants_names = material._grants_names()
+        self._admits_any_name = material._admits_any_name()
+        if self._admits_any_name:
+            self._sole_public_ca = material._sole_public_ca()
             self._system_ca = material._system_ca()
+
+    def check(self, accept: Accept, *, dials_tls: bool) -> None:
+        """Raise `ConfigurationError` if the node must not begin to listen."""
+        if self._tls is not None:
+            for text in self._refusals(self._tls, accept, dials_tls=dials_tls):
+                raise ConfigurationError(text)
 
     def listen(self, node_id: str, accept: Accept) -> None:
         """Record that the node listens."""
@@ -55,11 +73,6 @@ class Admission:
     def binds_node_ids(self) -> bool:
         """Whether a peer's node id must match its certificate."""
         return self._tls is not None and bool(self._tls.node_identities)
-
-    @property
-    def grants_names(self) -> bool:
-        """Whether only peers with certain names in their certificates are admitted."""
-        return self._tls is not None and _restricts(_grants(self._tls))
 
     def warn(self) -> None:
         """Log the warnings that did not apply at the previous check."""
@@ -72,6 +85,30 @@ class Admission:
                 with suppress(Exception):  # Log handlers are application code, and may raise.
                     _logger.warning("%s: %s", node_id, text)
 
+    def _refusals(self, tls: TLSConfig, accept: Accept, *, dials_tls: bool) -> Iterator[str]:
+        spell, accepts_tls = self._spell, accept != "plaintext"
+        if accepts_tls and self._admits_any_name and "system" in tls.trust:
+            yield (
+                f"{spell('trust', 'system')} would admit everybody who has a client certificate "
+                f"from any system CA: {self._remedy()}"
+            )
+        if accepts_tls and self._sole_public_ca is not None:
+            yield self._of_public_ca()
+        verifies_clients = tls.client_auth != "none" or _has_identity_rules(tls)
+        if not tls.crl_paths or (accepts_tls and verifies_clients):
+            return
+        if not dials_tls:
+            yield (
+                f"{spell('crl')} checks nobody, as the node neither dials with TLS nor asks for "
+                f"certificates: accept TLS with {spell('client_auth', 'required')}, or remove it"
+            )
+        if accepts_tls and isinstance(tls.client_auth, Unstated):
+            yield (
+                f"{spell('crl')} checks no client, as none is asked for a certificate: give "
+                f"{spell('client_auth', 'required')}, or {spell('client_auth', 'none')} if the "
+                "lists are only for dialled servers"
+            )
+
     def _warnings(self, tls: TLSConfig, accept: Accept) -> Iterator[str]:
         spell = self._spell
         if tls.client_auth == "required" and accept != "tls" and not _has_identity_rules(tls):
@@ -80,23 +117,34 @@ class Admission:
                 f"{spell('client_auth', 'required')}: use {spell('accept', 'tls')} once all "
                 "clients have moved"
             )
+        if self._sole_public_ca is not None and accept != "plaintext":
+            yield self._of_public_ca()
         if self._system_ca is not None and accept != "plaintext":
             yield self._of_system_ca(tls)
 
+    def _of_public_ca(self) -> str:
+        return (
+            f"only public CAs are trusted, such as {self._sole_public_ca}, and they admit no "
+            f"client unless names are granted: {self._remedy()}"
+        )
+
     def _of_system_ca(self, tls: TLSConfig) -> str:
         spell = self._spell
-        trust, issuer = "this trust", f"{self._system_ca}, which leads to a system CA"
-        note = ". If your private CA is installed in the system, only names end this warning"
-        if "system" in tls.trust:
-            trust, issuer, note = spell("trust", "system"), "any system CA", ""
-        elif tls.trust == ("chain",):
-            trust = f"the default {spell('trust', 'chain')}"
+        trust = (
+            f"the default {spell('trust', 'chain')}" if tls.trust == ("chain",) else "this trust"
+        )
         if tls.client_auth != "none":
             trust = f"{spell('client_auth', tls.client_auth)} with {trust}"
         return (
-            f"{trust} admits everybody who has a client certificate from {issuer}: trust only a "
-            f"private CA with {spell('trust', 'FILE')}, or name your clients with "
-            f"{spell('grant', 'PATTERN')}{note}"
+            f"{trust} admits everybody who has a client certificate from {self._system_ca}, which "
+            f"leads to a system CA: {self._remedy()}. If your private CA is installed in the "
+            "system, only names end this warning"
+        )
+
+    def _remedy(self) -> str:
+        return (
+            f"trust only a private CA with {self._spell('trust', 'FILE')}, or name your clients "
+            f"with {self._spell('grant', 'PATTERN')}"
         )
 
     def _spell(self, setting: str, value: str = "") -> str:
@@ -104,25 +152,6 @@ class Admission:
         return (in_command if self._is_command else in_program).format(value)
 
 
-def _authenticates_any_name(tls: TLSConfig) -> bool:
-    """Whether clients are asked for a certificate, and any from a trusted CA is enough."""
-    if tls.client_auth == "none" and not _has_identity_rules(tls):
-        return False
-    grants = _grants(tls)
-    is_own_domain = tls.profile == "spiffe" and not grants
-    return not (is_own_domain or _restricts(grants) or _restricts(tls.node_identities.values()))
-
-
 def _has_identity_rules(tls: TLSConfig) -> bool:
     """Whether peers' names are checked, which requires a certificate and so excludes plaintext."""
     return bool(tls.allowed_identities or tls.node_identities or tls.role_identities)
-
-
-def _grants(tls: TLSConfig) -> list[str]:
-    return [pattern for pattern in tls.allowed_identities if not pattern.startswith("!")]
-
-
-def _restricts(patterns: Collection[str]) -> bool:
-    """Whether there are patterns, and each has a part that a client cannot choose."""
-    names = (one.rpartition("://")[2].replace("{node_id}", "*") for one in patterns)
-    return bool(patterns) and all(name.strip("*./") for name in names)

@@ -249,8 +249,9 @@ class Rotating(NodeCore):
     async def reload_tls(self) -> None:
         """Reload the certificates, key, trust and revocation lists.
 
-        They apply to incoming and outgoing connections from the next handshake on. Open connections
-        continue, unless their certificate is now revoked: those end with `CertificateRevoked`.
+        They apply to incoming and outgoing connections from the next handshake on. An open
+        connection ends with `CertificateRevoked` if the peer's certificate is now revoked, and is
+        retired after 10 seconds if its pin or CA was removed from a file or bytes of ``trust``.
         Functions in the `TLSConfig` are called again, in a worker thread. Changed files are
         reloaded automatically, without this call. If it is cancelled, it has no effect, but the
         node repeats it if it watches files.

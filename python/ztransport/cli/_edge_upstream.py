@@ -71,6 +71,12 @@ class _UpstreamTLS(zt.TLSConfig):
         return list(self._listener_crls)
 
 
+class _Chain(bytes):
+    """The listener's chain as an item of ``trust``. Its renewal ends no connection."""
+
+    is_chain = True
+
+
 def upstream_arguments(settings: Settings, tls: zt.TLSConfig | None, dial: str) -> dict[str, Any]:
     """Return keyword arguments for `open_upstream_edge`; ``tls`` is that of the listener."""
     upstream_tls = _tls(settings, tls, dial)
@@ -177,4 +183,4 @@ def _own_chains(tls: zt.TLSConfig) -> Iterator[object]:
 def _chain_in(source: bytes | str | PathLike[str], tls: zt.TLSConfig) -> bytes:
     """Return a chain as PEM. It may be in a PKCS#12 file, which the listener's password opens."""
     found = Material.read_chain(source, read_password(tls.private_key_password))
-    return "".join(map(ssl.DER_cert_to_PEM_cert, found)).encode()
+    return _Chain("".join(map(ssl.DER_cert_to_PEM_cert, found)).encode())

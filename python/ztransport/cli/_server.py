@@ -15,7 +15,7 @@ from ztransport._log import PAUSED
 from ztransport.cli._node import node_arguments
 from ztransport.cli._service import Service
 from ztransport.cli._settings import Setting, under
-from ztransport.cli._unused_tls import warn_of_unused_tls
+from ztransport.cli._unused_tls import check_unused_tls
 from ztransport.cli._values import ADDRESS, ADVERTISED, COUNT, FLAG, HOST_AND_PORT, SECONDS
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 
@@ -62,7 +62,7 @@ def server_arguments(settings: Settings) -> dict[str, Any]:
     if settings.given.get("workers", 1) > 1:
         own["reuse_port"] = True
     arguments = node_arguments(settings)
-    warn_of_unused_tls(settings)
+    check_unused_tls(settings)
     return {"address": settings["listen"], **own, **arguments}
 
 

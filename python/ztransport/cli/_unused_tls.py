@@ -1,9 +1,11 @@
-"""Warns of TLS options that a command accepts, but that have no effect with its other options."""
+"""Finds TLS options that a command accepts, but that have no effect with its other options."""
 
 from __future__ import annotations
 
 import logging
 from typing import TYPE_CHECKING, Final
+
+from ztransport._errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,8 +21,14 @@ _UPSTREAM_FILES: Final = ("trust", "crl", "certificate_chain", "private_key")
 _logger = logging.getLogger("ztransport")
 
 
-def warn_of_unused_tls(settings: Settings) -> None:
-    """Log each option that differs from its default and has no effect, with the reason."""
+def check_unused_tls(settings: Settings) -> None:
+    """Log each option that differs from its default and has no effect, with the reason.
+
+    Raises `ConfigurationError` for a revocation list that checks nobody.
+    """
+    unverified = _without_tls_clients(settings) or _without_client_certificates(settings)
+    if settings["crl"] and (reason := _because(_without_tls_servers(settings), unverified)):
+        raise ConfigurationError(f"--crl checks nobody{reason}; otherwise remove --crl")
     for names, reason in _unused(settings):
         for setting in (settings.table[name] for name in names):
             value = settings[setting.name]
@@ -53,7 +61,7 @@ def _unused(settings: Settings) -> Iterator[tuple[tuple[str, ...], str]]:
     verifies_nobody = _because(outbound or replaced, unverified)
     if verifies_nobody or "chain" not in settings["trust"]:  # "chain" includes the client's chain.
         yield _CLIENT_CERTIFICATE, _because(outbound or own)
-    yield ("crl", "close_at_expiry"), _because(outbound, unverified)
+    yield ("close_at_expiry",), _because(outbound, unverified)
     if listens and unverified and not outbound and not _is_set(settings, "client_auth"):
         yield ("crl",), f" on clients{_because(unverified)}"
     if settings["profile"] != "strict":  # That profile does not start without the option.

@@ -17,7 +17,7 @@ from ztransport.cli._node import NODE_COMMON, mapping, node_arguments, node_tabl
 from ztransport.cli._run import FAILED, leave
 from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._terminal import printable
-from ztransport.cli._unused_tls import warn_of_unused_tls
+from ztransport.cli._unused_tls import check_unused_tls
 from ztransport.cli._values import PAIR, SECONDS
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 
@@ -90,7 +90,7 @@ async def _call(
     settings: Settings, address: str, subject: str, message: bytes, metadata: dict[str, bytes]
 ) -> bytes:
     arguments = node_arguments(settings, listens=False)
-    warn_of_unused_tls(settings)
+    check_unused_tls(settings)
     async with zt.open_node(None, drain_timeout=0.5, **arguments) as node:
         with trio.move_on_after(timeout := settings["timeout"]):
             peer = await node.connect(address)

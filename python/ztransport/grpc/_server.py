@@ -119,6 +119,7 @@ class Server(Services):
                 if id(tls) not in nodes:
                     nodes[id(tls)] = await self._open_node(tls)
                 node = nodes[id(tls)]
+                node._admission.check(node._accept, dials_tls=node._dials_tls)
                 node.address = node._accept_from(listener)
                 node._reuse_port = self._options.reuse_port and not node.address.startswith("unix:")
         except BaseException:

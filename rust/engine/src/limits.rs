@@ -43,6 +43,9 @@ pub const SEAL_AHEAD_BYTES_MAX: usize = 2 * FRAGMENT_BYTES_SENT;
 pub const HEAP_BLOCK_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// `TCP_NOTSENT_LOWAT`: unsent bytes in the kernel above which a socket is not writable.
 pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
+/// The time from a reload that withdraws the trust in a peer until its connection is retired. A
+/// trust file that was half written is complete by then.
+pub const TRUST_REMOVAL_DELAY_MS: u64 = 10_000;
 /// After the engine has not run for this long, it looks for connections whose end has arrived before
 /// it starts a call.
 pub const PAUSE_NANOS_MIN: u64 = 1_000_000;

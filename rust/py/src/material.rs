@@ -179,7 +179,23 @@ impl Material {
             .collect()
     }
 
-    /// Read the system's CAs, and return the name of a trusted CA that is or descends from one.
+    /// Whether ``allowed_identities`` admits only certain names.
+    fn _grants_names(&self) -> bool {
+        self.inner.grants_names()
+    }
+
+    /// Whether clients are asked for a certificate, and any name in it is enough.
+    fn _admits_any_name(&self) -> bool {
+        self.inner.admits_any_name()
+    }
+
+    /// Return the name of a trusted public CA, if nothing else is trusted.
+    fn _sole_public_ca(&self) -> Option<&str> {
+        self.inner.sole_public_ca()
+    }
+
+    /// Read the system's CAs, and return the name of a trusted CA that is or descends from one, but
+    /// is not known to be public.
     fn _system_ca(&self, py: Python<'_>) -> Option<String> {
         py.detach(|| self.inner.system_ca())
     }
@@ -214,11 +230,13 @@ fn source(given: &Bound<'_, PyAny>) -> PyResult<Source> {
 }
 
 /// Parses one item of `trust`. `"chain"` means the node's own chain and `"system"` the system's
-/// CAs; files with these names are written `"./chain"` and `"./system"`.
+/// CAs; files with these names are written `"./chain"` and `"./system"`. Bytes with the attribute
+/// `is_chain` are the chain of another node of the same server.
 fn trust_source(given: &Bound<'_, PyAny>) -> PyResult<TrustSource> {
     match given.extract::<String>() {
         Ok(word) if word == "chain" => Ok(TrustSource::Chain),
         Ok(word) if word == "system" => Ok(TrustSource::System),
+        _ if given.hasattr("is_chain")? => source(given).map(TrustSource::InheritedChain),
         _ => source(given).map(TrustSource::Source),
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustls::pki_types::TrustAnchor;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use zeroize::{Zeroize, Zeroizing};
 
@@ -93,6 +94,9 @@ impl fmt::Debug for Password {
 pub enum TrustSource {
     /// The certificates of this node's own chains.
     Chain,
+    /// The chain that the same program presents elsewhere. Like a change of [`Chain`](Self::Chain),
+    /// its renewal ends no connection.
+    InheritedChain(Source),
     /// The operating system's CA store.
     System,
     /// The certificates in a file or in memory.
@@ -209,6 +213,9 @@ pub struct Options {
     /// The CAs and pinned certificates that peers are verified against. Default: this node's own
     /// chain.
     pub trust: Vec<TrustSource>,
+    /// The roots of public CAs, which admit a client only if names are granted. They add no trust.
+    /// Default: Mozilla's list.
+    pub public_roots: &'static [TrustAnchor<'static>],
     /// Whether a server requests client certificates. Default: no.
     pub client_auth: ClientAuth,
     /// Whether a client checks the server's certificate against the dialled host (RFC 9525).
@@ -254,6 +261,7 @@ impl Default for Options {
             inherited_revocation_lists: Vec::new(),
             clock: Arc::new(DefaultTimeProvider),
             trust: vec![TrustSource::Chain],
+            public_roots: webpki_roots::TLS_SERVER_ROOTS,
             client_auth: ClientAuth::default(),
             verify_hostname: true,
             require_alpn: true,

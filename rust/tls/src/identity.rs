@@ -125,6 +125,17 @@ impl ClaimRules {
     }
 }
 
+/// Whether there are patterns, and each has a part that a client cannot choose.
+pub(crate) fn are_specific<'a>(patterns: impl Iterator<Item = &'a String>) -> bool {
+    let is_specific = |pattern: &String| {
+        let name = pattern.rsplit("://").next().unwrap_or_default();
+        let fixed = name.replace(NODE_ID, "");
+        fixed.contains(|character| !matches!(character, '*' | '.' | '/'))
+    };
+    let mut patterns = patterns.peekable();
+    patterns.peek().is_some() && patterns.all(is_specific)
+}
+
 fn entry<'a>(patterns: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
     let find = |wanted: &str| patterns.iter().find(|(key, _)| key == wanted);
     let found = find(wanted).or_else(|| find(ANY));

@@ -1,16 +1,22 @@
 //! Certificate checks in addition to those of a standard TLS handshake.
 //!
 //! A server's certificate may match an alias of the dialled host. An established connection's
-//! certificates can be checked against the clock, against new CRLs, and against the node id and
-//! roles that the peer claims.
+//! certificates can be checked against the clock, against new CRLs and trust, and against the node
+//! id and roles that the peer claims.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::pki_types::CertificateDer;
+
+use crate::certificate::{Certificate, Presented, malformed};
 use crate::error::Error;
 use crate::filter::{Filter, Stage};
 use crate::material::Material;
+use crate::path::VerifiedIssuers;
+use crate::purpose::Purpose;
 use crate::session::presented_names;
+use crate::verifier_state;
 
 impl Filter {
     /// Also accepts a server certificate that is valid for `name`, an alias of the dialled host.
@@ -21,19 +27,64 @@ impl Filter {
     }
 
     /// Checks the peer's certificate and its issuers against the CRLs of `material`, which may have
-    /// been loaded after this connection's handshake.
+    /// been loaded after this connection's handshake. An expired CRL is no error here.
     ///
     /// # Errors
     /// [`ErrorKind::CertificateRevoked`](crate::ErrorKind::CertificateRevoked).
     pub fn check_revocation(&self, material: &Material) -> Result<(), Error> {
-        let leaf = match &self.stage {
-            Stage::Open(connection) => connection.peer_certificates().and_then(<[_]>::first),
-            _ => None,
+        let Some(([leaf, ..], issuers)) = self.verified_chain() else {
+            return Ok(());
         };
-        match (leaf, &self.issuers) {
-            (Some(leaf), Some(issuers)) => material.check_revocation(leaf, issuers),
-            _ => Ok(()),
+        let leaf = Certificate::parse(leaf).ok_or_else(malformed)?;
+        issuers.check(&leaf, &material.trust.crls)
+    }
+
+    /// Whether `material` has withdrawn its trust in the peer: the peer's pin or one of its CAs has
+    /// left the files and bytes of `trust`, and its chain no longer verifies.
+    ///
+    /// Call it with each new material, because a CA that is added now may be removed later.
+    pub fn is_distrusted_by(&mut self, material: &Material) -> bool {
+        let Some(([leaf, presented @ ..], issuers)) = self.verified_chain() else {
+            return false;
+        };
+        let (named, algorithms) = (&material.trust.anchors.named, &material.trust.algorithms);
+        let issuers = presented.iter().chain(&issuers.intermediates);
+        let is_distrusted = (self.named_trust).is_reduced_for(named, leaf, issuers, algorithms)
+            && self.verify_again(material, leaf, presented).is_err();
+        if !is_distrusted {
+            self.named_trust = named.clone();
         }
+        is_distrusted
+    }
+
+    /// Verifies the peer as a new handshake would, except that its certificate may have expired.
+    fn verify_again(
+        &self,
+        material: &Material,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<VerifiedIssuers, Error> {
+        let leaf = Certificate::read(der)?;
+        let presented = Presented {
+            der,
+            intermediates,
+            purpose: match self.host {
+                Some(_) => Purpose::Server,
+                None => Purpose::Client,
+            },
+            now: material.now()?.min(leaf.not_after()),
+            leaf,
+        };
+        verifier_state::set_alias(self.known_as.clone());
+        material.verifier.verify(&presented, self.host.as_ref())
+    }
+
+    /// The chain that the peer has presented, and the issuers on its verified path.
+    fn verified_chain(&self) -> Option<(&[CertificateDer<'static>], &VerifiedIssuers)> {
+        let Stage::Open(connection) = &self.stage else {
+            return None;
+        };
+        connection.peer_certificates().zip(self.issuers.as_ref())
     }
 
     /// Whether the connection was created from this very instance of `material`, and not from one

@@ -50,8 +50,8 @@ fn parts(der: &[u8]) -> Result<Parts<'_>, x509_cert::der::Error> {
     })
 }
 
-/// Encodes an AlgorithmIdentifier without its outer tag and length, as rustls' providers do.
-fn content(algorithm: &impl Encode) -> Option<Vec<u8>> {
-    let der = algorithm.to_der().ok()?;
+/// Encodes an algorithm or a key without its outer tag and length, the form in which rustls has them.
+pub(crate) fn content(value: &impl Encode) -> Option<Vec<u8>> {
+    let der = value.to_der().ok()?;
     Some(AnyRef::from_der(&der).ok()?.value().to_vec())
 }

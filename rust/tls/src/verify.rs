@@ -20,7 +20,7 @@ use webpki::EndEntityCert;
 use crate::certificate::{Certificate, Name, Presented, listed};
 use crate::config::{ClientAuth, Options, Profile};
 use crate::error::{Error, ErrorKind};
-use crate::identity::{IdentityFilter, spiffe_domain};
+use crate::identity::{IdentityFilter, are_specific, spiffe_domain};
 use crate::keys::Credentials;
 use crate::path::{Trust, VerifiedIssuers};
 use crate::profile::check_leaf;
@@ -54,12 +54,7 @@ impl PeerVerifier {
             trust: Arc::downgrade(trust),
             algorithms: trust.algorithms,
             profile: trust.profile,
-            client_auth: match allowed.has_rules() || has_claim_rules(options) {
-                // Identity rules make client certificates mandatory, because a peer without a
-                // certificate has no names to check.
-                true => ClientAuth::Required,
-                false => options.client_auth,
-            },
+            client_auth: client_auth(options),
             allowed,
             verify_hostname: options.verify_hostname,
         })
@@ -210,8 +205,34 @@ fn domain(
     spiffe_domain(own.leaf.names()).map(|domain| Some(domain.to_owned()))
 }
 
-fn has_claim_rules(options: &Options) -> bool {
-    !options.node_identities.is_empty() || !options.role_identities.is_empty()
+/// Identity rules make client certificates mandatory, because a peer without a certificate has no
+/// names to check.
+fn client_auth(options: &Options) -> ClientAuth {
+    let has_rules = !options.allowed_identities.is_empty()
+        || !options.node_identities.is_empty()
+        || !options.role_identities.is_empty();
+    match has_rules {
+        true => ClientAuth::Required,
+        false => options.client_auth,
+    }
+}
+
+/// Whether `allowed_identities` admits only certain names.
+pub(crate) fn grants_names(options: &Options) -> bool {
+    are_specific(grants(options))
+}
+
+/// Whether clients are asked for a certificate, and any name in it is enough.
+pub(crate) fn admits_any_name(options: &Options) -> bool {
+    let binds_names = are_specific(options.node_identities.iter().map(|(_, pattern)| pattern));
+    let is_own_domain = options.profile == Profile::Spiffe && grants(options).next().is_none();
+    client_auth(options) != ClientAuth::None
+        && !(grants_names(options) || binds_names || is_own_domain)
+}
+
+fn grants(options: &Options) -> impl Iterator<Item = &String> {
+    let patterns = options.allowed_identities.iter();
+    patterns.filter(|pattern| !pattern.starts_with('!'))
 }
 
 impl ServerCertVerifier for PeerVerifier {

@@ -16,7 +16,10 @@ authority = certs.create_authority("post")
 leaf = authority.issue(["127.0.0.1"])
 Path("crl.pem").write_bytes(authority.revoke([], days=3))
 tls = zt.TLSConfig(
-    certificate_chain=leaf.chain_pem, private_key=leaf.key_pem, crl_paths=["crl.pem"]
+    certificate_chain=leaf.chain_pem,
+    private_key=leaf.key_pem,
+    crl_paths=["crl.pem"],
+    client_auth="none",
 )
 registry = CollectorRegistry()
 

@@ -17,7 +17,10 @@ Path("old.pem").write_bytes(authority.revoke([], days=1 / 86_400))
 time.sleep(2)  # That list has now expired.
 Path("new.pem").write_bytes(authority.revoke([], days=3))
 tls = zt.TLSConfig(
-    certificate_chain=leaf.chain_pem, private_key=leaf.key_pem, crl_paths=["old.pem", "new.pem"]
+    certificate_chain=leaf.chain_pem,
+    private_key=leaf.key_pem,
+    crl_paths=["old.pem", "new.pem"],
+    client_auth="none",
 )
 registry = CollectorRegistry()
 

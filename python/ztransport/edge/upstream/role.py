@@ -23,7 +23,7 @@ from ztransport.edge.upstream._servers import Upstreams, open_upstreams
 from ztransport.edge.upstream._streams import StreamForwarder
 from ztransport.edge.upstream.jobs import JobRelay
 from ztransport.grpc import Status
-from ztransport.security import TLSConfig
+from ztransport.security import TLSConfig, for_both_sides
 
 _JOB_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.JOB_CALLS)
 
@@ -175,6 +175,8 @@ async def open_upstream_edge(
         interceptors = [*interceptors, authorization]
     limits = limits or _default_limits(tls)
     settings["protocols"] = ("zt/1", "grpc")
+    if tls is upstream_tls:
+        tls = for_both_sides(tls)
     async with (
         open_upstreams(
             upstreams,

@@ -95,8 +95,12 @@ pub(crate) struct Connection<O: Os> {
     /// The time at which the peer's certificate expires; `None` unless the TLS settings end
     /// connections at that time.
     pub(super) expire_at: Option<Time>,
-    /// Whether one of these two times has passed.
+    /// The time at which the removal of the peer's pin or CA ends the connection.
+    pub(super) distrust_at: Option<Time>,
+    /// Whether one of these three times has passed.
     pub(super) has_aged: bool,
+    /// Whether `distrust_at` has passed. That is then the close reason, however the connection ends.
+    pub(super) has_lost_trust: bool,
     /// The latest time for a GOAWAY that is deferred while our requests run.
     pub(super) goaway_at: Option<Time>,
     pub(super) lingered_bytes: usize,
@@ -164,7 +168,9 @@ impl<O: Os> Connection<O> {
             wake_at: None,
             retire_at: None,
             expire_at: None,
+            distrust_at: None,
             has_aged: false,
+            has_lost_trust: false,
             goaway_at: None,
             lingered_bytes: 0,
             gossip,
@@ -526,7 +532,7 @@ impl<O: Os> Connection<O> {
     #[inline]
     pub(super) fn deadline_with(&self, codec: Option<Time>) -> Option<Time> {
         let ends = [self.phase_deadline, self.retire_at, self.expire_at];
-        let delays = [self.connect_again_at, self.goaway_at];
+        let delays = [self.connect_again_at, self.goaway_at, self.distrust_at];
         let deadlines = [codec, self.stall_at()]
             .into_iter()
             .chain(ends)

@@ -16,12 +16,15 @@ use super::state::{Close, CloseReason, Graceful, Phase, ReadHalf, Shutdown, Writ
 use super::{ConnectionEvent, Connections, Ended, Filter, Verdict};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
-use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN};
+use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN, TRUST_REMOVAL_DELAY_MS};
 use crate::os::{Os, Socket};
 
 // The dialer reads these two texts of GOAWAY, so they are part of the protocol (W-44).
 const REPLACED: &str = "the connection is being replaced";
 const EXPIRED: &str = "the certificate has expired";
+
+/// The close reason of a connection whose peer's pin or CA was removed.
+const TRUST_REMOVED: &str = "trust_removed";
 
 /// The remedy for a dial that the listener ends before it has sent a byte.
 const TURNED_AWAY: &str = "the server sent nothing, so it may be full (Limits.connections_max), \
@@ -153,16 +156,23 @@ impl<O: Os> Connections<O> {
         self.close_slot(slot, Close::Refused(failure));
     }
 
-    /// Closes the connection with a fault if a revocation list in `material` contains the peer's
-    /// certificate. Returns whether it did.
-    pub(crate) fn refuse_revoked(&mut self, key: ConnectionKey, material: &Arc<Material>) -> bool {
-        let Some(Filter::Tls(filter)) = self.get(key).map(|conn| &conn.filter) else {
-            return false;
-        };
-        if filter.is_made_with(material) {
-            return false;
-        }
-        let Err(error) = filter.check_revocation(material) else {
+    /// Checks the peer's certificate against `material`, which may be newer than the handshake. If
+    /// it is revoked, closes the connection with a fault, and returns `true`. If it has lost its
+    /// trust, the connection is retired after a delay, unless a later call restores the trust.
+    pub(crate) fn recheck(&mut self, key: ConnectionKey, material: &Arc<Material>) -> bool {
+        let revocation = self.with(key, |conn, now| {
+            let Filter::Tls(filter) = &mut conn.filter else {
+                return None;
+            };
+            let end = now.after_millis(TRUST_REMOVAL_DELAY_MS);
+            let end = conn.distrust_at.unwrap_or(end);
+            conn.distrust_at = filter.is_distrusted_by(material).then_some(end);
+            match filter.is_made_with(material) {
+                true => None,
+                false => filter.check_revocation(material).err(),
+            }
+        });
+        let Some(error) = revocation.flatten() else {
             return false;
         };
         let detail = "the certificate was revoked";
@@ -271,6 +281,7 @@ impl<O: Os> Connection<O> {
             Graceful::Replaced | Graceful::Distrusted => {
                 (retiring, CloseReason::Retired("connection_age"), REPLACED)
             }
+            Graceful::TrustRemoved => (retiring, CloseReason::Retired(TRUST_REMOVED), REPLACED),
             Graceful::Unused => (retiring, CloseReason::Retired("closed"), REPLACED),
             Graceful::Expired => (
                 retiring,
@@ -391,6 +402,7 @@ impl<O: Os> Connection<O> {
             was_connecting: self.phase == Phase::Connecting,
             source: self.source,
             label: match (&failure, &self.close_reason) {
+                _ if self.has_lost_trust => TRUST_REMOVED,
                 (Some(failure), _) => failure.reason(),
                 (None, Some(CloseReason::Retired(label))) => label,
                 (None, _) => "closed_in_order",

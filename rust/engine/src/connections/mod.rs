@@ -44,10 +44,11 @@ use crate::value::Value;
 pub(crate) enum ConnectionEvent {
     /// A dialled connection has completed its TCP handshake.
     Connected(ConnectionKey),
-    /// The connection has reached its maximum age, or the peer's certificate has expired.
+    /// The connection has reached its maximum age, or the peer's certificate has expired or is no
+    /// longer trusted.
     Aged {
         connection: ConnectionKey,
-        is_expired: bool,
+        why: Graceful,
     },
     /// This many one-way messages may be lost: the connection has broken, or the peer failed them.
     SendsFailed {

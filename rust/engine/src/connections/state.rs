@@ -94,6 +94,8 @@ pub(crate) enum Graceful {
     Replaced,
     /// The peer's certificate has expired.
     Expired,
+    /// The peer's pin or CA was removed from the trust store.
+    TrustRemoved,
     /// The connection has reached its maximum age, and its successor was refused.
     Distrusted,
     /// Gossip has dialled the connection, and no longer needs it.

@@ -5,7 +5,7 @@ use ztransport_proto::error::Reason;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
-use super::state::{Close, CloseReason, Phase};
+use super::state::{Close, CloseReason, Graceful, Phase};
 use super::{Connection, ConnectionEvent, Connections, Verdict};
 use crate::batch::Batch;
 use crate::error::{Failure, FailureKind};
@@ -34,16 +34,12 @@ impl<O: Os> Connections<O> {
         if has_passed(conn.phase_deadline) {
             return self.phase_timed_out(key.slot as usize);
         }
-        if has_passed(conn.retire_at) || has_passed(conn.expire_at) {
+        if let Some(why) = conn.take_age(now) {
             (conn.retire_at, conn.has_aged) = (None, true);
             conn.limit_peers_shutdown(now);
-            let is_expired = conn.expire_at.take_if(|end| *end <= now).is_some();
             if conn.phase == Phase::Open && !conn.is_shutting_down() {
                 let connection = key;
-                self.push_event(ConnectionEvent::Aged {
-                    connection,
-                    is_expired,
-                });
+                self.push_event(ConnectionEvent::Aged { connection, why });
             }
             return Verdict::Continue;
         }
@@ -115,6 +111,20 @@ impl<O: Os> Connections<O> {
 }
 
 impl<O: Os> Connection<O> {
+    /// Returns the reason to retire the connection, if its time has come.
+    fn take_age(&mut self, now: Time) -> Option<Graceful> {
+        let take = |time: &mut Option<Time>| time.take_if(|at| *at <= now).is_some();
+        // The peer's HELLO checks the trust again, if it is still to come.
+        if take(&mut self.distrust_at) && self.is_established {
+            self.has_lost_trust = true;
+            return Some(Graceful::TrustRemoved);
+        }
+        if take(&mut self.expire_at) {
+            return Some(Graceful::Expired);
+        }
+        take(&mut self.retire_at).then_some(Graceful::Replaced)
+    }
+
     /// Returns the socket's readiness if a timeout may be about to blame the peer for something that
     /// it has done already (W-49). Timers run before sockets, so a busy event loop handles a timer
     /// on time without having seen that the peer sent, read or accepted. The socket is then served

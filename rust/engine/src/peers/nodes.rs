@@ -289,8 +289,8 @@ impl<O: Os> Nodes<O> {
         }
     }
 
-    /// Replaces a node's TLS material, and closes the connections whose certificates it revokes.
-    /// Returns their number.
+    /// Replaces a node's TLS material, and checks its connections again. Returns the number of those
+    /// that were closed because their certificates are revoked.
     ///
     /// # Errors
     /// `Configuration` if the node has no TLS, or if it listens and `material` has no certificate.
@@ -313,9 +313,9 @@ impl<O: Os> Nodes<O> {
         let material = Arc::clone(entry.settings.tls.insert(material));
         entry.counters.tls_reloads += u64::from(!material.is_partial());
         connections.reactor.refresh_clock();
-        let revoked = connections.of_node(slot).into_iter();
-        Ok(revoked
-            .filter(|conn| connections.refuse_revoked(*conn, &material))
+        let open = connections.of_node(slot).into_iter();
+        Ok(open
+            .filter(|conn| connections.recheck(*conn, &material))
             .count())
     }
 

@@ -66,14 +66,13 @@ impl<O: Os> Turn<O> {
                 .connections
                 .refuse_identity(connection, detail, failure);
         }
-        // The TLS handshake has checked revocation, but the revocation lists may have been reloaded
-        // since it began, so check again.
+        // Trust and revocation lists may have been reloaded since the TLS handshake began.
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         let node = connections
             .get(connection)
             .and_then(|conn| nodes.get(conn.node));
         let material = node.and_then(|node| node.settings.tls.as_ref());
-        if material.is_some_and(|material| connections.refuse_revoked(connection, material)) {
+        if material.is_some_and(|material| connections.recheck(connection, material)) {
             return;
         }
         let Some(conn) = connections.get(connection) else {

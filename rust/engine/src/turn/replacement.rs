@@ -1,14 +1,14 @@
 //! Replaces a peer's connection without failing a call or reordering one-way messages.
 //!
-//! A connection is replaced when it reaches its maximum age, when the peer's certificate expires,
-//! or when the peer sends GOAWAY. Only the dialer can open the next connection, so an acceptor sends
-//! GOAWAY and leaves the rest to it. A pooled peer gets a successor in all three cases. So does
+//! A connection is replaced when it reaches its maximum age, when the peer's certificate expires or
+//! loses its trust, or when the peer sends GOAWAY. Only the dialer can open the next connection, so
+//! an acceptor sends GOAWAY and leaves the rest to it. A pooled peer always gets a successor. So does
 //! a renewed one, unless its server shuts down, or one attempt does not reach the same node. Any
 //! other peer is *going away*: it refuses new calls, finishes the running ones, and ends.
 //!
 //! The dialer makes before it breaks. After maximum age, the old connection stays in use until the
 //! new one has exchanged HELLO, so a failed dial costs nothing. If TLS refuses the new one, however,
-//! the trust that admitted the old one is gone too. Then, as after certificate expiry or GOAWAY, it
+//! the trust that admitted the old one is gone too. Then, as in the other cases, it
 //! carries no new calls, which are queued meanwhile. `Peers::up` makes the new connection current
 //! and shuts the old one down: its running calls and streams get `retire_timeout_ms` to finish
 //! there. The peer keeps its key, and the application sees another `PeerEvent::Up`.
@@ -32,24 +32,25 @@ use crate::keys::{ConnectionKey, PeerKey};
 use crate::os::Os;
 
 impl<O: Os> Turn<O> {
-    /// Starts replacing a connection that has reached its maximum age or whose peer's certificate
-    /// has expired. The dialling side opens the next connection first. The accepting side sends
-    /// GOAWAY, which prompts the dialer to do so; if the protocol has no GOAWAY, it ignores the
+    /// Starts replacing a connection. At its maximum age, the dialling side opens the next connection
+    /// first; for any other reason, it stops using this one at once. The accepting side sends
+    /// GOAWAY, which prompts the dialer to redial; if the protocol has no GOAWAY, it ignores the
     /// maximum age.
-    pub(super) fn replace(&mut self, connection: ConnectionKey, is_expired: bool) {
+    pub(super) fn replace(&mut self, connection: ConnectionKey, why: Graceful) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         let Some(conn) = connections.get(connection) else {
             return;
         };
         let (node, dialled) = (conn.node, conn.peer.filter(|_| conn.role == Role::Dialer));
         let has_goaway = conn.codec.as_ref().is_some_and(Codec::has_goaway);
-        if is_expired {
+        let is_urgent = !matches!(why, Graceful::Replaced);
+        if is_urgent {
             if let Some(peer) = dialled
                 && self.peers.will_redial(connections, nodes, peer)
             {
                 self.peers.await_successor(peer, connection);
             }
-            connections.shut_down(connection, Graceful::Expired);
+            connections.shut_down(connection, why);
         }
         let Some(peer) = dialled else {
             if has_goaway {
@@ -58,7 +59,7 @@ impl<O: Os> Turn<O> {
             }
             return;
         };
-        if !self.peers.replace(connections, nodes, peer, connection) && !is_expired {
+        if !self.peers.replace(connections, nodes, peer, connection) && !is_urgent {
             connections.shut_down(connection, Graceful::Replaced);
         }
         self.check_going_away(peer);
