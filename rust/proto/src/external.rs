@@ -46,6 +46,15 @@ pub struct GoAway {
     pub cause: String,
 }
 
+/// How far a connection's output has got, in bytes on the wire since its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SendProgress {
+    /// The bytes that were taken from the codec.
+    pub accepted: u64,
+    /// Those of them that have reached the peer's machine.
+    pub delivered: u64,
+}
+
 /// Creates the connections of one external codec. All listeners of a node share it.
 pub trait CodecFactory: fmt::Debug + Send + Sync {
     /// The bytes with which a client of this protocol starts, used to detect the protocol.
@@ -91,6 +100,15 @@ pub trait ExternalCodec: fmt::Debug + Send {
 
     /// The time of the next timeout, whether or not events are pending.
     fn next_deadline(&self) -> Option<Time>;
+
+    /// Whether [`note_send_progress`](Self::note_send_progress) must precede a timeout at `now`.
+    /// Measuring takes system calls, so it is done only on demand.
+    fn needs_send_progress(&self, _now: Time) -> bool {
+        false
+    }
+
+    /// Records how far the output has got.
+    fn note_send_progress(&mut self, _progress: SendProgress) {}
 
     /// The next bytes to send, or an empty slice if there are none.
     fn poll_output(&mut self, now: Time) -> &[u8];

@@ -2,6 +2,7 @@
 
 use ztransport_proto::Codec;
 use ztransport_proto::error::Reason;
+use ztransport_proto::external::SendProgress;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
@@ -52,6 +53,7 @@ impl<O: Os> Connections<O> {
             );
             return Verdict::Close(Close::Lost(failure));
         }
+        conn.report_send_progress(now);
         let codec = conn.codec.as_mut();
         let Some(codec) = codec.filter(|codec| has_passed(codec.poll_timeout())) else {
             return Verdict::Continue;
@@ -123,6 +125,19 @@ impl<O: Os> Connection<O> {
             return Some(Graceful::Expired);
         }
         take(&mut self.retire_at).then_some(Graceful::Replaced)
+    }
+
+    /// Tells a codec how far its output has got, if its next timeout depends on that.
+    fn report_send_progress(&mut self, now: Time) {
+        if let Some(Codec::External(codec)) = &mut self.codec
+            && codec.needs_send_progress(now)
+        {
+            let under_way = self.socket.unacknowledged_bytes();
+            codec.note_send_progress(SendProgress {
+                accepted: self.bytes_sent + self.filter.pending_bytes() as u64,
+                delivered: self.bytes_sent.saturating_sub(under_way),
+            });
+        }
     }
 
     /// Returns the socket's readiness if a timeout may be about to blame the peer for something that

@@ -5,6 +5,7 @@
 
 mod idle;
 mod reactor;
+mod send_queue;
 mod socket_file;
 mod system;
 
@@ -207,6 +208,12 @@ pub trait Socket: io::Write + Sized {
     /// writable until it has. An implementation that cannot check returns `false`.
     fn has_unsent(&self) -> bool {
         false
+    }
+
+    /// Returns the written bytes that have not reached the peer's machine yet. That takes several
+    /// system calls. An implementation that cannot check returns 0.
+    fn unacknowledged_bytes(&self) -> u64 {
+        0
     }
 
     /// Makes closing the socket send a TCP reset and free the unsent bytes immediately. For a peer

@@ -4,7 +4,7 @@ use std::fmt;
 
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::event::{Body, Event, SendError};
-use ztransport_proto::external::{ExternalCodec, GoAway};
+use ztransport_proto::external::{ExternalCodec, GoAway, SendProgress};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::hello::Hello;
 use ztransport_proto::limits::LOCAL_STALL_MS;
@@ -83,6 +83,14 @@ impl ExternalCodec for Connection {
 
     fn next_deadline(&self) -> Option<Time> {
         Some(self.timeout_at())
+    }
+
+    fn needs_send_progress(&self, now: Time) -> bool {
+        self.liveness_due_at() <= now
+    }
+
+    fn note_send_progress(&mut self, progress: SendProgress) {
+        self.liveness.note_progress(progress);
     }
 
     fn poll_output(&mut self, _: Time) -> &[u8] {
@@ -309,9 +317,12 @@ impl Connection {
             return Ok(());
         }
         if self.liveness.is_probing() {
-            return Err(Error::new(Reason::Silent, "the server does not respond"));
+            return match self.liveness.has_timed_out(now, &self.settings.limits) {
+                true => Err(Error::new(Reason::Silent, "the server does not respond")),
+                false => Ok(()),
+            };
         }
-        self.liveness.probed(now);
+        self.liveness.probed(now, self.output_bytes());
         self.statistics.sent.pings += 1;
         // Sending SETTINGS fails while an earlier one is unacknowledged. That is harmless, because
         // the earlier one serves as the probe.

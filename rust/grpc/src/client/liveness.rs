@@ -3,11 +3,16 @@
 //! Servers close connections that send many more control frames than calls: Tomcat tolerates about
 //! ten. So the silence that precedes a probe doubles with each probe, until the next call starts.
 //! Limits that the user has set take precedence over that backoff.
+//!
+//! A probe waits behind earlier output, which on a slow link may take longer than the timeout. So
+//! its time restarts while that output keeps leaving. Later output does not count: the kernel of a
+//! frozen server still accepts some.
 
+use ztransport_proto::external::SendProgress;
 use ztransport_proto::limits::Limits;
 use ztransport_proto::time::Time;
 
-use crate::limits::{PROBE_INTERVAL_MS_MAX, WAITING_PROBE_INTERVAL_MS};
+use crate::limits::{PROBE_INTERVAL_MS_MAX, QUEUED_PROBE_CHECK_MS, WAITING_PROBE_INTERVAL_MS};
 
 #[derive(Debug)]
 pub(super) struct Liveness {
@@ -18,6 +23,28 @@ pub(super) struct Liveness {
     probed_at: Option<Time>,
     /// The number of probes since the last call started.
     probes: u32,
+    /// The latest measurement of the output.
+    progress: SendProgress,
+    /// The output ahead of the unanswered probe, until it has left.
+    backlog: Option<Backlog>,
+}
+
+/// A range of the output that has not left yet, as offsets in bytes.
+#[derive(Clone, Copy, Debug)]
+struct Backlog {
+    start: u64,
+    end: u64,
+    check_at: Time,
+}
+
+impl Backlog {
+    fn new(now: Time, start: u64, end: u64) -> Option<Self> {
+        (start < end).then(|| Self {
+            start,
+            end,
+            check_at: now.after_millis(QUEUED_PROBE_CHECK_MS),
+        })
+    }
 }
 
 impl Liveness {
@@ -27,12 +54,14 @@ impl Liveness {
             called_at: None,
             probed_at: None,
             probes: 0,
+            progress: SendProgress::default(),
+            backlog: None,
         }
     }
 
     /// Records input from the server. Returns whether it answers a probe.
     pub(super) fn received(&mut self, now: Time) -> bool {
-        (self.received_at, self.called_at) = (now, None);
+        (self.received_at, self.called_at, self.backlog) = (now, None, None);
         self.probed_at.take().is_some()
     }
 
@@ -41,9 +70,32 @@ impl Liveness {
         self.probes = 0;
     }
 
-    pub(super) fn probed(&mut self, now: Time) {
+    pub(super) fn note_progress(&mut self, progress: SendProgress) {
+        self.progress = progress;
+    }
+
+    /// Records a probe that follows `queued_bytes` which the codec still holds.
+    pub(super) fn probed(&mut self, now: Time, queued_bytes: usize) {
         self.probed_at = Some(now);
         self.probes = self.probes.saturating_add(1);
+        let end = self.progress.accepted + queued_bytes as u64;
+        self.backlog = Backlog::new(now, self.progress.delivered, end);
+    }
+
+    /// Restarts the time of the unanswered probe if output ahead of it has left, and returns whether
+    /// that time is over.
+    pub(super) fn has_timed_out(&mut self, now: Time, limits: &Limits) -> bool {
+        if let Some(Backlog { start, end, .. }) = self.backlog {
+            self.backlog = Backlog::new(now, self.progress.delivered.max(start), end);
+            if self.progress.delivered > start {
+                self.probed_at = Some(now);
+                // Bytes that were merely in flight must not hide the silence before the probe.
+                if self.backlog.is_some() {
+                    self.received_at = now;
+                }
+            }
+        }
+        self.due_at(limits, true) <= now
     }
 
     /// Excludes time in which our own event loop was stalled from the server's silence.
@@ -57,9 +109,9 @@ impl Liveness {
         self.probed_at.is_some()
     }
 
-    /// The time at which to send a probe, or to give up on the server if one is unanswered. Probes
-    /// come sooner while a request `is_waiting` for its reply, so that the caller can distinguish a
-    /// slow handler from a frozen server.
+    /// The time at which to send a probe, or to check an unanswered one. Probes come sooner while a
+    /// request `is_waiting` for its reply, so that the caller can distinguish a slow handler from a
+    /// frozen server.
     pub(super) fn due_at(&self, limits: &Limits, is_waiting: bool) -> Time {
         let defaults = Limits::default();
         let own_timeout = configured(
@@ -79,7 +131,9 @@ impl Liveness {
                 .filter(|left| *left > 0)
                 .unwrap_or(timeout)
                 .min(timeout / 2);
-            return (self.received_at.after_millis(timeout)).max(probed_at.after_millis(reply_ms));
+            let end =
+                (self.received_at.after_millis(timeout)).max(probed_at.after_millis(reply_ms));
+            return self.backlog.map_or(end, |it| it.check_at.min(end));
         }
         let longest = own_timeout.map_or(PROBE_INTERVAL_MS_MAX, |timeout| timeout / 2);
         if let Some(interval) = own_interval {
@@ -131,7 +185,7 @@ mod tests {
         let mut liveness = Liveness::new(Time::ZERO);
         for second in expected {
             assert_eq!(liveness.due_at(limits, is_waiting), at(*second));
-            liveness.probed(at(*second));
+            liveness.probed(at(*second), 0);
             assert!(liveness.received(at(*second)));
         }
         liveness
@@ -153,11 +207,11 @@ mod tests {
             ..Limits::default()
         };
         let mut liveness = answering(&limits, true, &[1, 3, 7, 11]);
-        liveness.probed(at(15));
+        liveness.probed(at(15), 0);
         assert_eq!(liveness.due_at(&limits, true), at(19));
         limits.grpc_ping_interval_ms = 6_000;
         let mut liveness = answering(&limits, true, &[6, 12]);
-        liveness.probed(at(18));
+        liveness.probed(at(18), 0);
         assert_eq!(liveness.due_at(&limits, true), at(20));
         (
             limits.grpc_ping_interval_ms,
@@ -166,13 +220,49 @@ mod tests {
         answering(&limits, true, &[100, 200]);
     }
 
+    /// Returns the time at which a silent server is given up, if it is probed in second 1, behind
+    /// 1,000 bytes. `delivered` gives the bytes that have left by each second.
+    fn given_up_at(delivered: fn(u64) -> u64) -> Time {
+        let (limits, mut liveness) = (Limits::default(), Liveness::new(Time::ZERO));
+        let progress = |now: Time| SendProgress {
+            accepted: 900,
+            delivered: delivered(now.saturating_since(Time::ZERO) / 1_000_000_000),
+        };
+        liveness.note_progress(progress(at(1)));
+        liveness.probed(at(1), 100);
+        let check = |_| {
+            let now = liveness.due_at(&limits, true);
+            liveness.note_progress(progress(now));
+            liveness.has_timed_out(now, &limits).then_some(now)
+        };
+        (0..1_000).find_map(check).unwrap()
+    }
+
+    #[test]
+    fn a_probes_time_restarts_while_the_output_ahead_of_it_leaves() {
+        assert_eq!(given_up_at(|second| 10 * second.min(40)), at(40 + 15));
+        assert_eq!(given_up_at(|second| second.min(28) / 14 * 400), at(28 + 15));
+        assert_eq!(given_up_at(|_| 500), at(15));
+    }
+
+    #[test]
+    fn output_behind_a_probe_does_not_extend_its_time() {
+        assert_eq!(given_up_at(|second| 1_000 * second), at(15));
+        assert_eq!(given_up_at(|second| 10 * second), at(99 + 15));
+    }
+
+    #[test]
+    fn output_that_was_only_in_flight_does_not_extend_a_probes_time() {
+        assert_eq!(given_up_at(|second| 600 * second), at(15));
+    }
+
     #[test]
     fn further_calls_postpone_neither_the_probe_nor_the_timeout_of_a_silent_server() {
         let (limits, mut liveness) = (Limits::default(), Liveness::new(Time::ZERO));
         liveness.called(at(1));
         liveness.called(at(2));
         assert_eq!(liveness.due_at(&limits, true), at(2));
-        liveness.probed(at(2));
+        liveness.probed(at(2), 0);
         liveness.called(at(14));
         assert_eq!(liveness.due_at(&limits, true), at(15));
     }
