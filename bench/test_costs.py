@@ -10,9 +10,10 @@ import html
 
 import pytest
 
-from ztransport_bench.analysis import coverage, record
+from ztransport_bench import record
 from ztransport_bench.pytest_plugin import Cost, Measurement
 from ztransport_bench.report import answer
+from ztransport_bench.stats import coverage
 
 pytestmark = pytest.mark.ztransport_benchmark
 

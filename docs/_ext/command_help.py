@@ -10,7 +10,7 @@ from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
 from ztransport import cli
-from ztransport_bench import cli as bench_cli
+from ztransport_bench.cli import commands as bench_cli
 
 LEFT_OUT = {("bench",), *(("bench", name) for name in bench_cli.PROGRAMS)}
 """The benchmark has its own page. Its comparisons would replace this process."""

@@ -11,10 +11,10 @@ from matplotlib.text import Text
 from tests.support.bench_choices import CPU_US, MESH, NGINX, RATE, run_of, summary_of
 from tests.support.bench_runs import WORKLOADS, swept, window
 from ztransport_bench import charts, load
-from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.record import RunDirectory
-from ztransport_bench.report import drawings, lead_chart
+from ztransport_bench.record import RunDirectory
+from ztransport_bench.report.charts import drawings, lead_chart
 from ztransport_bench.report.page import render
+from ztransport_bench.stats import statistics
 
 pytestmark = pytest.mark.slow
 COSTS = {"plain": 4.0, "tls": 5.0}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.bench_runs import manifest, window
-from ztransport_bench.analysis.record import Run
+from ztransport_bench.record import Run
 from ztransport_bench.report import compare, page
 
 SMALL = {"size": 128}

@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.bench_runs import manifest, window
-from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.record import Run, RunDirectory
-from ztransport_bench.analysis.sweep import main_sweep
 from ztransport_bench.cli import main
+from ztransport_bench.record import Run, RunDirectory
 from ztransport_bench.report import answer, compare, export, page
-from ztransport_bench.report.follower_notes import legend
+from ztransport_bench.report.text.follower_notes import legend
+from ztransport_bench.stats import statistics
+from ztransport_bench.stats.sweep import main_sweep
 
 NAMES = ("plain", "tls", "proxy-sidecars:nginx")
 

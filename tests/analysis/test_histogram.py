@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.bench_runs import packed
-from ztransport_bench.analysis.histograms import (
+from ztransport_bench.record.histograms import (
     COOKIE_COMPRESSED,
     ENCODED_BYTES_MAX,
     VALUE_NS_MAX,

@@ -6,9 +6,9 @@ from statistics import median
 import pytest
 
 from tests.support.bench_choices import run_of
-from ztransport_bench.analysis import statistics
 from ztransport_bench.host import cpu, environment, interrupts
 from ztransport_bench.report import answer
+from ztransport_bench.stats import statistics
 
 WINDOW_S = 0.023
 HIDDEN_SHARE = 0.3

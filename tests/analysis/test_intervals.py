@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from ztransport_bench.analysis import intervals
-from ztransport_bench.analysis.histograms import Histogram
-from ztransport_bench.analysis.intervals import DIFFERENCE, INCONCLUSIVE, TIE, Estimate, Round
+from ztransport_bench.record.histograms import Histogram
+from ztransport_bench.stats import intervals
+from ztransport_bench.stats.intervals import DIFFERENCE, INCONCLUSIVE, TIE, Estimate, Round
 
 
 def drawn(source, truth, generations, *, rounds=20, between=0.03, within=0.1):

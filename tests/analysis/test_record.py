@@ -12,9 +12,8 @@ import pytest
 
 from tests.support.bench_runs import manifest, window
 from tests.support.full_disk import full_disk
-from ztransport_bench.analysis import record
-from ztransport_bench.analysis.record import MANIFEST, WINDOWS, RunDirectory, open_run
 from ztransport_bench.host.processes import BenchError
+from ztransport_bench.record import MANIFEST, WINDOWS, RunDirectory, directory, open_run
 from ztransport_bench.run.manifest import differs
 
 ONE_LINE = r"^[^\n]*{}[^\n]*$"
@@ -99,7 +98,7 @@ def test_a_corrupt_line_is_reported_and_moved_aside_on_resume(
     assert re.match(ONE_LINE.format(pattern), found.cut or "")
     again = RunDirectory.resume(run.path)
     again.append(run.windows[1])
-    assert (run.path / record.BROKEN).read_bytes() == broken + b"\n"
+    assert (run.path / directory.BROKEN).read_bytes() == broken + b"\n"
     found = open_run(run.path)
     assert (found.windows, found.cut) == ([run.windows[i] for i in (0, 2, 1)], None)
 
@@ -241,12 +240,12 @@ def test_unknown_keys_in_a_record_are_preserved(tmp_path: Path) -> None:
 
 
 def test_a_single_file_record_round_trips_and_a_newer_version_is_rejected(tmp_path: Path) -> None:
-    found = record.create("a kind", ["ztransport", "bench run"], 7, {"windows": []})
-    record.write(tmp_path / "new" / "a.json", found)
-    assert record.read(tmp_path / "new" / "a.json") == json.loads(json.dumps(found))
+    found = directory.create("a kind", ["ztransport", "bench run"], 7, {"windows": []})
+    directory.write(tmp_path / "new" / "a.json", found)
+    assert directory.read(tmp_path / "new" / "a.json") == json.loads(json.dumps(found))
     (tmp_path / "b.json").write_text('{"schema_version": 2}')
     with pytest.raises(ValueError, match="not a record of schema version 1"):
-        record.read(tmp_path / "b.json")
+        directory.read(tmp_path / "b.json")
 
 
 def test_a_blank_line_in_the_windows_file_is_ignored(tmp_path):
@@ -294,9 +293,9 @@ def altered(value):
 @pytest.mark.slow
 @pytest.mark.parametrize(("schema", "valid"), [("window", window()), ("manifest", manifest())])
 def test_the_fast_validator_accepts_nothing_that_the_schema_refuses(schema, valid):
-    accepted = [one for one in altered(valid) if not record._schema_violation(schema, one)]
+    accepted = [one for one in altered(valid) if not directory._schema_violation(schema, one)]
     assert accepted
-    assert [one for one in accepted if not record._validator(schema).is_valid(one)] == []
+    assert [one for one in accepted if not directory._validator(schema).is_valid(one)] == []
 
 
 def test_another_version_is_named_before_the_defaults_that_it_changed():

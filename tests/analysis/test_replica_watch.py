@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from ztransport_bench.run import replica_watch
-from ztransport_bench.run.replica_watch import Replicas, note_idle
+from ztransport_bench.testbed import replica_watch
+from ztransport_bench.testbed.replica_watch import Replicas, note_idle
 
 # The CPU time of one slice.
 HEARTBEATS_NS, LEADER_NS, BACKLOG_NS, START_UP_NS = 400_000, 2_000_000, 1_500_000, 100_000_000

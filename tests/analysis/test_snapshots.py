@@ -9,8 +9,8 @@ from tests.support import bench_budgets as budgets
 from tests.support import bench_choices as choices
 from tests.support.tree import ROOT
 from ztransport_bench import load
-from ztransport_bench.analysis import statistics
 from ztransport_bench.report import before_after, check_line
+from ztransport_bench.stats import statistics
 
 STORED = ROOT / "tests/compat"
 RECORDS = sorted(path.parent for path in STORED.glob("stored-*/*/manifest.json"))

@@ -8,9 +8,11 @@ from tests.support.bench_choices import CPU_US, ECHO, GATEWAY, MESH, NGINX, OTHE
 from tests.support.bench_runs import encoded
 from tests.support.tree import ROOT
 from ztransport_bench import load, results
-from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.sweep import main_sweep
-from ztransport_bench.report import answer, cells, page, summary_tables, verbose
+from ztransport_bench.report import answer, page, verbose
+from ztransport_bench.report.format import cells
+from ztransport_bench.report.tables import summary_tables
+from ztransport_bench.stats import statistics
+from ztransport_bench.stats.sweep import main_sweep
 
 LARGE, REPLICATED = OTHERS
 RECORDS = sorted(path.parent for path in ROOT.glob("tests/compat/stored-*/*/manifest.json"))

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from ztransport_bench.analysis import validity
 from ztransport_bench.host import cpu, placement, tls_settings
 from ztransport_bench.plan import variants
+from ztransport_bench.record import validity
 
 PLAIN, TLS = variants.VARIANTS["plain"], variants.VARIANTS["tls"]
 RATE, SECONDS = 10_000.0, 1.0

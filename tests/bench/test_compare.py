@@ -10,12 +10,12 @@ import ztransport
 from tests.support import commands
 from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window, write_run
 from ztransport_bench import measure
-from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.histograms import decoded
-from ztransport_bench.analysis.intervals import Estimate
-from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.host.processes import BenchError
+from ztransport_bench.record import Run, open_run
+from ztransport_bench.record.histograms import decoded
 from ztransport_bench.report import compare, page
+from ztransport_bench.stats import statistics
+from ztransport_bench.stats.intervals import Estimate
 
 
 @pytest.fixture(scope="module")

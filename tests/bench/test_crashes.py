@@ -11,7 +11,7 @@ from ztransport_bench import BenchError, cli, load
 from ztransport_bench.job import Job
 from ztransport_bench.plan.settings import Settings
 from ztransport_bench.plan.variants import VARIANTS
-from ztransport_bench.run.session import Session
+from ztransport_bench.testbed.session import Session
 
 SERVER = """
 import os, pathlib, signal, trio

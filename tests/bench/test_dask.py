@@ -16,10 +16,10 @@ from distributed import Client, Security
 import ztransport_bench
 from tests.support.addresses import free_port
 from ztransport import sync
-from ztransport_bench.analysis import histograms
-from ztransport_bench.cluster import client, worker
 from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
+from ztransport_bench.record import histograms
+from ztransport_bench.testbed.remote import client, worker
 
 BIN = Path(sys.executable).parent
 SSHD = shutil.which("sshd", path="/usr/sbin:/usr/local/sbin")
@@ -198,7 +198,7 @@ def test_a_missing_worker_or_one_of_another_version_is_named_in_the_error(cluste
     )
     patch = "import importlib.metadata as m; m.kept = m.version; m.version = lambda _: '0.0.1'"
     with Client(cluster.address, security=security, set_as_default=False) as dask:
-        dask.run(exec, patch + "; import ztransport_bench.cluster.worker", {})
+        dask.run(exec, patch + "; import ztransport_bench.testbed.remote.worker", {})
         try:
             with pytest.raises(BenchError, match=r"^worker \w has another version.*0\.0\.1"):
                 cluster.measure()

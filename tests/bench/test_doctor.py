@@ -10,12 +10,12 @@ import psutil
 import pytest
 
 from ztransport_bench import proxies
-from ztransport_bench.diagnostics import doctor
-from ztransport_bench.diagnostics.doctor import Finding
+from ztransport_bench.cli import doctor, listing
+from ztransport_bench.cli.doctor import Finding
 from ztransport_bench.host import environment, machine, placement
-from ztransport_bench.plan import listing, variants, workloads
+from ztransport_bench.plan import variants, workloads
 
-DOCTOR = "ztransport_bench.diagnostics.doctor"
+DOCTOR = "ztransport_bench.cli.doctor"
 
 
 def found(check: str, monkeypatch: pytest.MonkeyPatch) -> list[Finding]:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from ztransport_bench import BenchError, cli, load, measure
+from ztransport_bench import BenchError, load, measure
+from ztransport_bench.cli import commands
 from ztransport_bench.job import Job
 from ztransport_bench.plan.settings import read
 
@@ -25,13 +26,13 @@ def test_an_interrupted_run_resumes_and_its_missed_budget_fails_the_check(tmp_pa
     with pytest.raises(KeyboardInterrupt):
         Job(read(config), "run").run(interrupt)
     first = load(tmp_path / "run").run.windows
-    assert cli.main(["report", str(tmp_path / "run"), "--json", "--check"]) == cli.INVALID
+    assert commands.main(["report", str(tmp_path / "run"), "--json", "--check"]) == commands.INVALID
     with pytest.raises(BenchError, match=r"begun with .*--duration"):
         measure(config, duration="1min")
     runs = measure(config)
     assert runs.run.windows[: len(first)] == first
     assert len(set(runs["block"])) >= 6
-    assert cli.main(["report", str(tmp_path / "run"), "--check"]) == cli.REGRESSION
+    assert commands.main(["report", str(tmp_path / "run"), "--check"]) == commands.REGRESSION
     assert capsys.readouterr().out.splitlines()[-1].startswith("Check failed: TLS in the process")
 
 

@@ -20,8 +20,8 @@ import pytest
 from tests.support.bench_runs import manifest
 from ztransport import _ztransport as extension
 from ztransport_bench import proxies
-from ztransport_bench.analysis.record import open_run
 from ztransport_bench.host import environment, interface, machine, tls_settings
+from ztransport_bench.record import open_run
 
 ROOT = Path(__file__).resolve().parents[2]
 KEPT = ROOT / "tests/compat/record-0.1.0.dev0"
@@ -29,9 +29,7 @@ KEPT = ROOT / "tests/compat/record-0.1.0.dev0"
 
 def schema() -> dict[str, object]:
     """Load the manifest's schema, with every key of the environment made required."""
-    text = (
-        resources.files("ztransport_bench.analysis").joinpath("schemas/manifest.json").read_text()
-    )
+    text = resources.files("ztransport_bench.record").joinpath("schemas/manifest.json").read_text()
     found: dict[str, object] = json.loads(text)
     strict = found["properties"]["environment"]  # type: ignore[index]
     strict["required"] = list(strict["properties"])
@@ -83,7 +81,7 @@ def test_the_environments_sha256_digests_depend_on_the_benchmarks_data_files(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     before = environment.collect()["sha256"]
-    monkeypatch.setattr(environment, "DATA", ("analysis/schemas/window.json",))
+    monkeypatch.setattr(environment, "DATA", ("record/schemas/window.json",))
     assert set(environment.collect()["sha256"].values()).isdisjoint(before.values())  # type: ignore[attr-defined]
 
 

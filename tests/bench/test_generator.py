@@ -16,8 +16,8 @@ import trio
 import ztransport as zt
 from ztransport.broker import OFFSET, open_broker
 from ztransport.certs import Authority
-from ztransport_bench.analysis.histograms import Histogram
 from ztransport_bench.host.generator import program
+from ztransport_bench.record.histograms import Histogram
 
 CLUSTER = "bench"
 LOOPBACK = "127.0.0.1:0"

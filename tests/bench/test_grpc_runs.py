@@ -11,24 +11,24 @@ import psutil
 import pytest
 
 import ztransport_bench
+from publish import update_docs
 from tests.support import grpc_project
 from tests.support.bench_runs import write_run
 from tests.support.grpc_project import METHOD, ORDER, command
 from tests.support.tools import ROOT
 from ztransport.grpc import Status
 from ztransport_bench import proxies
-from ztransport_bench.analysis import statistics, statuses
-from ztransport_bench.analysis.record import open_run
-from ztransport_bench.comparisons import update_docs
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import variants, workloads
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.proxies import Tool, nginx
+from ztransport_bench.record import open_run, statuses
 from ztransport_bench.run import calibration
 from ztransport_bench.run.calibration import Calibration
-from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.schedule import Schedule
-from ztransport_bench.run.session import Session
+from ztransport_bench.stats import statistics
+from ztransport_bench.testbed.load_generator import Asked
+from ztransport_bench.testbed.session import Session
 
 TOOLS, MISSING = proxies.found()
 SHORT = {"blocks": 1, "seconds": 0.2, "in_flight": 8, "rate": [100, 200]}

@@ -17,7 +17,7 @@ import ztransport_bench
 from tests.support.pages import BLOCK
 from tests.support.tree import ROOT
 from ztransport_bench.plan.settings import profile_of, read
-from ztransport_bench.run.hosts import Hosts
+from ztransport_bench.testbed.hosts import Hosts
 
 BLOCKS = BLOCK.findall((ROOT / "docs/guide/benchmark.md").read_text(encoding="utf-8"))
 FILES = {name: text for _, name, text in BLOCKS if name}

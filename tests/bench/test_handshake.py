@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.server_hello import hello
 from ztransport_bench.host import tls_settings
-from ztransport_bench.run.tap import handshake
+from ztransport_bench.testbed.tap import handshake
 
 
 def test_version_suite_and_group_are_parsed_from_a_server_hello() -> None:

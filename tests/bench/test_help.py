@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from ztransport_bench import cli
+from ztransport_bench.cli.commands import MISTAKE, PROGRAMS, main
 from ztransport_bench.plan.settings import Settings, profile_of
 
 NAMES = {field.name for field in dataclasses.fields(Settings)} - {"base"}
@@ -14,7 +14,7 @@ FLAGS = {f"--{name.replace('_', '-')}" for name in NAMES}
 
 def help_text(flag, capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
-    assert cli.main(["run", flag]) == 0
+    assert main(["run", flag]) == 0
     return capsys.readouterr().out
 
 
@@ -27,11 +27,11 @@ def test_help_fits_two_screens_and_names_every_option(capsys, monkeypatch):
 
 def test_only_help_all_lists_the_maintainers_commands(capsys):
     def commands(flag):
-        assert cli.main([flag]) == 0
+        assert main([flag]) == 0
         listed = capsys.readouterr().out.partition("Commands:")[2]
         return set(re.findall(r"^  (\S+)", listed, re.MULTILINE))
 
-    assert commands("--help-all") - commands("--help") == set(cli.PROGRAMS)
+    assert commands("--help-all") - commands("--help") == set(PROGRAMS)
 
 
 def test_help_all_describes_every_option_under_a_heading(capsys, monkeypatch):
@@ -43,7 +43,7 @@ def test_help_all_describes_every_option_under_a_heading(capsys, monkeypatch):
 @pytest.mark.parametrize("words", ["-h", "--help-all", "run -h", "compare -h", "doctor -h"])
 def test_no_description_is_cut_off(words, capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
-    assert cli.main(words.split()) == 0
+    assert main(words.split()) == 0
     usage, *lines = capsys.readouterr().out.splitlines()
     assert usage.startswith("Usage: ztransport bench")
     assert [line for line in lines if re.search(r"[\w,]\.\.\.$", line)] == []
@@ -62,7 +62,7 @@ def test_no_description_is_cut_off(words, capsys, monkeypatch):
 )
 def test_a_value_that_is_dropped_or_looks_like_a_list_gets_one_warning(words, warning, capsys):
     mistake = ["--profile=missing"] if words.startswith("run") else []
-    assert cli.main([*words.split(), *mistake]) == cli.MISTAKE
+    assert main([*words.split(), *mistake]) == MISTAKE
     *warnings, _ = capsys.readouterr().err.splitlines()
     assert [warning in line for line in warnings] == [True] * bool(warning)
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.stress.known_answers import burner, burning, refusing, waiting
-from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.record import Record
 from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.record import Record
+from ztransport_bench.stats import statistics
 
 START_NOISE, BLOCK_NOISE, SEED = 0.004, 0.01, 3
 

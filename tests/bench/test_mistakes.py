@@ -4,7 +4,7 @@ import pytest
 
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.settings import Settings, profile_of
-from ztransport_bench.run.hosts import Hosts
+from ztransport_bench.testbed.hosts import Hosts
 
 CODE = """
 import asyncio, contextlib, sqlite3, trio

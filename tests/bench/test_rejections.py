@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 
 from tests.support.bench_budgets import LADDER, ONE_RATE, summary_of, unbroken
-from ztransport_bench.analysis import coverage
-from ztransport_bench.analysis.decision import decide
 from ztransport_bench.report import budget, export
+from ztransport_bench.stats import coverage
+from ztransport_bench.verdict.decision import decide
 
 OPENING = "100 % of the replies were rejections, which confirm no rate and no budget. "
 

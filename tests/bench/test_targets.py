@@ -26,7 +26,7 @@ from ztransport_bench.job import Job
 from ztransport_bench.plan import settings, targets
 from ztransport_bench.proxies import KINDS, Leg, Proxy, nginx
 from ztransport_bench.report import budget, compare
-from ztransport_bench.run.session import TARGET_CALLS
+from ztransport_bench.testbed.session import TARGET_CALLS
 
 TOOLS, MISSING = proxies.found()
 TOKEN = "s3cret-t0ken"

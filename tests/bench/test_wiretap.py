@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ztransport_bench import proxies
-from ztransport_bench.diagnostics import wiretap
+from ztransport_bench.cli import wiretap
 from ztransport_bench.plan import variants
 
 TOOLS, MISSING = proxies.found()

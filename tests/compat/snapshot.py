@@ -20,7 +20,7 @@ from pathlib import Path
 
 import ztransport
 from tests.support import commands, reference
-from ztransport_bench.cli import PROGRAMS
+from ztransport_bench.cli.commands import PROGRAMS
 
 FILE = Path(__file__).with_name("api.jsonl")
 

@@ -16,13 +16,13 @@ from pathlib import Path
 import pytest
 import trio
 
+from comparisons.contenders import figure, plan, protocol
+from publish import readme, second_processor, update_docs
 from tests.support.bench_choices import CPU_US, summary_of
 from tests.support.checks import Finding
-from ztransport_bench.analysis import record as records
-from ztransport_bench.analysis.record_file import StealMeter
-from ztransport_bench.comparisons import readme, second_processor, update_docs
-from ztransport_bench.comparisons.contenders import figure, plan, protocol
+from ztransport_bench import record as records
 from ztransport_bench.host import cpu
+from ztransport_bench.record.file import StealMeter
 from ztransport_bench.report import answer
 
 ROOT = Path(__file__).parents[2]

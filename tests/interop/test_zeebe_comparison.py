@@ -4,10 +4,10 @@ from contextlib import closing
 
 import pytest
 
+from comparisons.contenders.processes import open_stage
+from comparisons.contenders.protocol import CALLS
+from comparisons.zeebe import pairs, plan
 from tests.support.tools import ROOT
-from ztransport_bench.comparisons.contenders.processes import open_stage
-from ztransport_bench.comparisons.contenders.protocol import CALLS
-from ztransport_bench.comparisons.zeebe import pairs, plan
 from ztransport_bench.host.errors import BenchError
 
 

@@ -68,7 +68,7 @@ def test_a_test_that_expects_an_error_names_its_class():
 def test_an_error_words_a_requirement_with_must():
     """The message "port is a number, not 'a'" would read as a false statement."""
     pattern = re.compile(r"""["'].*\b(is|are) (?!of )[^:;\n]*, not (an? )?\{""")
-    sources = re.compile(r"python/|bench/ztransport_bench/|scripts/|rust/\w+/src/")
+    sources = re.compile(r"python/|bench/(?!records)|scripts/|rust/\w+/src/")
     assert not [
         f"{name}: {match[0]}"
         for name, text in tree.texts(".py", ".rs").items()

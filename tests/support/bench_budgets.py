@@ -4,8 +4,8 @@ import itertools
 from pathlib import Path
 
 from tests.support.bench_runs import manifest, window
-from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.record import Run
+from ztransport_bench.record import Run
+from ztransport_bench.stats import statistics
 
 NGINX = "proxy-tls:nginx"
 CPU_US = {"plain": 20, "tls": 24, NGINX: 40}

@@ -4,9 +4,9 @@ import itertools
 from pathlib import Path
 
 from tests.support.bench_runs import manifest, window
-from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.record import Run
 from ztransport_bench.host.placement import assigned
+from ztransport_bench.record import Run
+from ztransport_bench.stats import statistics
 
 GATEWAY, NGINX, MESH = "gateway-tls", "proxy-tls:nginx", "proxy-sidecars:nginx"
 ECHO, RATE, BUDGET_S = "cluster-echo", 1_000, 0.005

@@ -12,14 +12,14 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from ztransport_bench.analysis.histograms import (
+from ztransport_bench.record import KIND, SCHEMA_VERSION, WINDOWS, Record, RunDirectory
+from ztransport_bench.record.histograms import (
     COOKIE,
     COOKIE_COMPRESSED,
     DIGITS,
     HEADER,
     VALUE_NS_MAX,
 )
-from ztransport_bench.analysis.record import KIND, SCHEMA_VERSION, WINDOWS, Record, RunDirectory
 
 NEGOTIATED = {"version": "TLSv1.3", "cipher_suite": "TLS_AES_128_GCM_SHA256", "group": "X25519"}
 PROXIES = ("nginx", "haproxy")

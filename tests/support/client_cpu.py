@@ -11,9 +11,9 @@ import sniffio
 import trio
 from anyio.from_thread import start_blocking_portal
 
-from ztransport_bench.comparisons import windows
-from ztransport_bench.comparisons.contenders import rounds
-from ztransport_bench.comparisons.contenders.protocol import LONG_WINDOW_S, Sample
+from comparisons import windows
+from comparisons.contenders import rounds
+from comparisons.contenders.protocol import LONG_WINDOW_S, Sample
 
 IN_FLIGHT, ROUNDS, SECONDS = 64, 10, 0.3
 LOOPS = {"trio": ("trio",), "asyncio": ("asyncio",), "uvloop": ("asyncio", {"use_uvloop": True})}

@@ -78,7 +78,7 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
     """Fail a stress test that has run to its end, if one of its `checks` was not met."""
     if not item.get_closest_marker("stress"):
         return (yield)
-    from ztransport_bench.analysis.record_file import StealMeter
+    from ztransport_bench.record.file import StealMeter
 
     item.config.stash.setdefault(_STEAL, StealMeter())
     print()  # end pytest's line with the test's name, before the test prints
@@ -113,7 +113,7 @@ def _tables(results: list[Any]) -> dict[str, str]:
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     if results := config.stash.get(_RESULTS, None):
         # Imported late, since the library's own tests must run without the benchmark package.
-        from ztransport_bench.analysis import record
+        from ztransport_bench import record
 
         command, path = ["pytest", *config.invocation_params.args], config.getoption("record")
         if sys.orig_argv[1:2] == ["-m"]:  # the command as typed, without absolute paths

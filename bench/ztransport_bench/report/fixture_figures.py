@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
-from ztransport_bench.analysis.decision import Decision
-from ztransport_bench.analysis.statistics import Costs, Scene
+from ztransport_bench.stats.statistics import Costs, Scene
+from ztransport_bench.verdict.decision import Decision
 
 
 def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:

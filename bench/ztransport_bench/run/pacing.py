@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, groupby
 from statistics import fmean
 
-from ztransport_bench.analysis.intervals import BLOCKS_MIN
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run.blocks import Cell, Place
+from ztransport_bench.stats.intervals import BLOCKS_MIN
 
 MARGIN_S = 4.0
 """The time that is kept free, for the errors of the estimates."""

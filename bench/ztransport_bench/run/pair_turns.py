@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ztransport_bench.run.driver import Asked
-from ztransport_bench.run.session import Outcome, Session
+from ztransport_bench.testbed.load_generator import Asked
+from ztransport_bench.testbed.session import Outcome, Session
 
 
 def aim_at_side(spec: Asked, *, is_before: bool) -> Asked:

@@ -10,17 +10,23 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from ztransport_bench.analysis import cpu_causes, profile_growth, validity
-from ztransport_bench.analysis.record import Record
-from ztransport_bench.analysis.run_changes import Change
+from ztransport_bench.changes import cpu_causes, profile_growth
+from ztransport_bench.changes.run_changes import Change
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.processes import Role
 from ztransport_bench.host.profiler import Owner
 from ztransport_bench.plan.workloads import Workload
-from ztransport_bench.run import pair_turns, user_code
-from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked, Measured
-from ztransport_bench.run.profiled_server import ATTACH, CLEAR, LIBRARIES, SAVE, TAKE
-from ztransport_bench.run.session import Session
+from ztransport_bench.record import Record, validity
+from ztransport_bench.run import pair_turns
+from ztransport_bench.servers import user_code
+from ztransport_bench.servers.profiled_server import ATTACH, CLEAR, LIBRARIES, SAVE, TAKE
+from ztransport_bench.testbed.load_generator import (
+    IN_FLIGHT_MAX,
+    KEPT_WARM_UP_SHARE,
+    Asked,
+    Measured,
+)
+from ztransport_bench.testbed.session import Session
 
 ROUNDS = 30
 WINDOW_S = 0.08

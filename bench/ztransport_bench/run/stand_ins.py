@@ -6,8 +6,8 @@ from ztransport._core.health import HEALTH
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.variants import EDGE
 from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.run.driver import GRPC_ECHO
-from ztransport_bench.run.server import PROBE
+from ztransport_bench.servers.node_server import PROBE
+from ztransport_bench.testbed.load_generator import GRPC_ECHO
 
 
 def refuse(profile: Profile) -> None:

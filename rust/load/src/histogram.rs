@@ -1,7 +1,7 @@
 //! Latency histograms and their serialization.
 //!
 //! The format is HdrHistogram's compressed V2 encoding, which every HdrHistogram library and
-//! `ztransport_bench.analysis.histograms` can read.
+//! `ztransport_bench.record.histograms` can read.
 
 use hdrhistogram::serialization::{Serializer, V2DeflateSerializer};
 

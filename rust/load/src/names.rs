@@ -45,7 +45,7 @@ pub(crate) fn fault(code: FaultCode) -> &'static str {
 }
 
 /// The gRPC status names from code 1 on, and whether each is the service's own reply, as opposed to
-/// a failure of the infrastructure. The benchmark's `analysis/statuses.py` has the same list.
+/// a failure of the infrastructure. The benchmark's `record/statuses.py` has the same list.
 const STATUSES: [(&str, bool); 16] = [
     ("CANCELLED", false),
     ("UNKNOWN", false),

@@ -9,10 +9,10 @@ from pathlib import Path
 import grpc
 
 import ztransport as zt
+from comparisons.contenders import tables
 from tests.stress.edge_upstream.stage import Stage
 from tests.support import client_cpu
 from tests.support.checks import Checks, markdown
-from ztransport_bench.comparisons.contenders import tables
 
 METHOD = "grpc.testing.TestService/UnaryCall"
 REQUEST = b"\x10\x40\x1a\x42\x12\x40" + bytes(64)

@@ -20,14 +20,14 @@ import grpc
 import trio
 
 import ztransport as zt
+from comparisons import h2load
 from tests.stress.edge_upstream.stage import Stage, wait_for_port
 from tests.support.addresses import free_port
 from tests.support.checks import Checks
 from tests.support.nginx import portable
 from tests.support.tools import ROOT, built
 from ztransport.edge import zeebe
-from ztransport_bench.analysis import record
-from ztransport_bench.comparisons import h2load
+from ztransport_bench import record
 from ztransport_bench.host.environment import pin
 from ztransport_bench.proxies import nginx
 

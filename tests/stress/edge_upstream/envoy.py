@@ -16,13 +16,13 @@ from pathlib import Path
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
+from comparisons import h2load
 from tests.stress.edge_upstream import costs
 from tests.stress.edge_upstream.costs import METHOD, OTHER, RULES, Contender
 from tests.stress.edge_upstream.stage import Stage, wait_for_port
 from tests.support.addresses import free_port
 from tests.support.checks import Checks
 from ztransport.edge.signed_log import VerifierKey, verify
-from ztransport_bench.comparisons import h2load
 from ztransport_bench.proxies import envoy
 
 ROUNDS = 6

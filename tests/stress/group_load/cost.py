@@ -6,9 +6,9 @@ from functools import partial
 from itertools import cycle, islice
 
 import ztransport as zt
+from comparisons.contenders import tables
 from tests.support import children, client_cpu
 from tests.support.checks import markdown
-from ztransport_bench.comparisons.contenders import tables
 
 RATIO_MAX = {"trio": 1.5, "asyncio": 1.5, "uvloop": 1.8}
 """A group adds about the same time on each loop, and a direct request is cheapest on uvloop."""

@@ -19,14 +19,14 @@ import pytest
 from tests.stress.known_answers.background import HOG, in_background
 from tests.stress.known_answers.windows import measured
 from tests.support.checks import Finding
-from ztransport_bench.analysis.record import Record
 from ztransport_bench.host.processes import BenchError, scratch_folder
 from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan import options, variants, workloads
 from ztransport_bench.proxies import KINDS, Leg, Tool, found
+from ztransport_bench.record import Record
 from ztransport_bench.run import runner
-from ztransport_bench.run.driver import Asked, Measured
-from ztransport_bench.run.session import Session
+from ztransport_bench.testbed.load_generator import Asked, Measured
+from ztransport_bench.testbed.session import Session
 
 __all__ = ["killed", "mismatched", "starved"]
 

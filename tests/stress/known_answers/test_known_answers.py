@@ -3,7 +3,7 @@
 import pytest
 
 from tests.stress.known_answers import burning, planted, reaching, refusing, waiting
-from ztransport_bench.diagnostics import doctor
+from ztransport_bench.cli import doctor
 
 pytestmark = pytest.mark.stress
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.run.driver import Measured
-from ztransport_bench.run.session import Outcome
+from ztransport_bench.record.histograms import decoded
+from ztransport_bench.testbed.load_generator import Measured
+from ztransport_bench.testbed.session import Outcome
 
 
 def measured(outcome: Outcome) -> Measured:

@@ -14,11 +14,11 @@ import pytest
 
 from tests.stress.steady_load.sampling import PROXY_SHARE, SEED, Sampler
 from tests.support.checks import Finding
-from ztransport_bench.analysis.metrics import P50, SERVER_CPU, THROUGHPUT
 from ztransport_bench.plan import workloads
 from ztransport_bench.plan.variants import PLAIN
-from ztransport_bench.run.hosts import Hosts
-from ztransport_bench.run.session import Session
+from ztransport_bench.stats.metrics import P50, SERVER_CPU, THROUGHPUT
+from ztransport_bench.testbed.hosts import Hosts
+from ztransport_bench.testbed.session import Session
 
 pytestmark = pytest.mark.stress
 

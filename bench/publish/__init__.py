@@ -1,0 +1,1 @@
+"""Writes the records' figures into the manual."""

@@ -1,1 +1,0 @@
-"""Stores benchmark results, and computes statistics from them."""

@@ -1,0 +1,1 @@
+"""Compares two runs, or the two sides of `--before`."""

@@ -1,0 +1,581 @@
+"""The `ztransport bench` commands, which only parse, call, print and choose an exit code.
+
+Exit code 1 is a regression or a failed check, 2 a usage or environment error, and 3 an invalid,
+unfinished or inconclusive measurement. The last two are reported in one line with the remedy.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import re
+import shlex
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, cast
+
+import typer
+from typer.core import TyperGroup
+
+from ztransport_bench import record
+from ztransport_bench.cli.argument_warnings import Command
+from ztransport_bench.host.errors import BenchError, InvalidMeasurement
+from ztransport_bench.host.progress import Progress
+from ztransport_bench.plan import quantities, targets
+from ztransport_bench.plan.settings import Settings, budget, read
+from ztransport_bench.report import before_after, check_line, compare, export, provisional
+from ztransport_bench.report.format.markdown import grid_text
+from ztransport_bench.report.verbose import details
+from ztransport_bench.stats import coverage, intervals, statistics
+from ztransport_bench.verdict import decision, gate
+
+# Each command imports what only it needs: the code that starts servers loads Trio, and the page
+# matplotlib.
+if TYPE_CHECKING:
+    from ztransport_bench.job import Job
+
+__all__ = ["main"]
+
+REGRESSION = 1
+MISTAKE = 2
+INVALID = 3
+_EXIT_CODES = {gate.PASSED: 0, gate.FAILED: REGRESSION, intervals.INCONCLUSIVE: INVALID}
+PROGRAMS = {
+    "contenders": ("comparisons.contenders", "Measure ztransport against other transports."),
+    "grpc": ("comparisons.grpc_calls", "Measure the gRPC server against grpc.aio."),
+    "zeebe": ("comparisons.zeebe", "Measure ztransport against Zeebe's messaging."),
+    "membership": ("comparisons.membership", "Compare the membership protocol with another."),
+    "sim": ("comparisons.sim", "Simulate the membership protocol in large clusters."),
+    "update-docs": ("publish.update_docs", "Write a record's figures into the documentation."),
+}
+"""The subcommands that run a separate program of a checkout, which parses its own
+arguments. Each maps to its module and help text. Only `--help-all` lists them.
+"""
+
+app = typer.Typer(
+    add_completion=False,
+    no_args_is_help=True,
+    pretty_exceptions_enable=False,
+    rich_markup_mode=None,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 200},
+)
+
+
+# The headings of `bench run --help`.
+WORKLOAD = "Workload"
+LOAD = "Load"
+COMPARISON = "What to compare"
+MEASUREMENT = "Measurement"
+CLUSTER = "Several machines"
+FILES = "Files and output"
+
+
+def _option(metavar: str, text: str, heading: str | None = None, *, hidden: bool = False) -> Any:
+    return typer.Option(
+        metavar=metavar, help=text, show_default=False, rich_help_panel=heading, hidden=hidden
+    )
+
+
+def _rare_option(metavar: str, text: str, heading: str) -> Any:
+    """Declare an option that only `--help-all` describes."""
+    return _option(metavar, text, heading, hidden=True)
+
+
+Text = str | None
+Texts = list[str] | None
+Verbose = Annotated[
+    bool, typer.Option("--verbose", "-v", help="Print every table.", rich_help_panel=FILES)
+]
+P99 = Annotated[Text, _option("TIME", "Latency budget for the recommendation, such as 5ms.", LOAD)]
+_RejectedMax = Annotated[
+    Text,
+    _rare_option(
+        "SHARE", "More rejections miss the budget, such as 1% (default: under 99%).", LOAD
+    ),
+]
+_Check = Annotated[
+    bool,
+    typer.Option(
+        "--check", help="Exit with 1 if the run fails, or 3 if unsure.", rich_help_panel=LOAD
+    ),
+]
+Csv = Annotated[Path | None, _option("FILE", "Also write the figures as CSV.", FILES)]
+
+
+def _show_all_commands(context: typer.Context, is_given: bool) -> None:
+    if is_given:
+        for command in cast("TyperGroup", context.command).commands.values():
+            command.hidden = False
+        typer.echo(context.get_help())
+        raise typer.Exit
+
+
+HELP_ALL = typer.Option(
+    "--help-all", help="Also list the maintainers' commands.", callback=_show_all_commands
+)
+
+
+@app.callback()
+def _bench(_help_all: Annotated[bool, HELP_ALL] = False) -> None:
+    """Measure what plaintext, TLS in the process and TLS at a proxy cost."""
+
+
+# ruff: disable[ARG001] The options reach `Settings` through the context.
+@app.command("run", cls=Command)
+def run_command(
+    context: typer.Context,
+    *,
+    size: Annotated[
+        Text, _option("BYTES", "Message size, such as 4KiB (default: 128).", WORKLOAD)
+    ] = None,
+    sizes: Annotated[
+        Texts,
+        _rare_option(
+            "A,B,C", "Several sizes or payload files, to see cost against size.", WORKLOAD
+        ),
+    ] = None,
+    payload: Annotated[
+        Text,
+        _option(
+            "SOURCE",
+            "A file, a folder of files, or MODULE:FUNCTION that returns the nth body (default: "
+            "random).",
+            WORKLOAD,
+        ),
+    ] = None,
+    pattern: Annotated[
+        Text,
+        _option(
+            "NAME",
+            "request (default), cluster, publish, cluster-publish, gateway, connect or grpc.",
+            WORKLOAD,
+        ),
+    ] = None,
+    brokers: Annotated[
+        Text,
+        _rare_option(
+            "COUNT", "Brokers of --pattern cluster that replicate, up to 9 (default: 1).", WORKLOAD
+        ),
+    ] = None,
+    handler: Annotated[
+        Text,
+        _option(
+            "MODULE:FUNCTION",
+            "Function run for each message (default: echo).",
+            WORKLOAD,
+        ),
+    ] = None,
+    servicer: Annotated[
+        Text,
+        _option(
+            "MODULE:FUNCTION",
+            "Function that sets up your node or gRPC server.",
+            WORKLOAD,
+        ),
+    ] = None,
+    method: Annotated[
+        Text,
+        _option(
+            "NAME",
+            "Subject or unary package.Service/Method of a servicer or target (default: echo).",
+            WORKLOAD,
+        ),
+    ] = None,
+    metadata: Annotated[
+        Texts, _rare_option("KEY=VALUE", "Sent with each request; repeatable.", WORKLOAD)
+    ] = None,
+    descriptor_set: Annotated[
+        Text,
+        _rare_option(
+            "FILE",
+            "Output of protoc --include_imports --descriptor_set_out; --payload is then JSON.",
+            WORKLOAD,
+        ),
+    ] = None,
+    server: Annotated[
+        Text,
+        _rare_option(
+            "NAME", "The gRPC server: ztransport (default), or grpcio for grpc.aio.", WORKLOAD
+        ),
+    ] = None,
+    loop: Annotated[
+        Text,
+        _rare_option(
+            "NAME",
+            "Event loop of the handler or servicer: trio, asyncio or uvloop (default: detected).",
+            WORKLOAD,
+        ),
+    ] = None,
+    workload: Annotated[
+        Texts, _rare_option("NAME", "A preset shown by bench list; repeatable.", WORKLOAD)
+    ] = None,
+    rate: Annotated[
+        Texts,
+        _option(
+            "RATE",
+            "Offered messages/s, such as 20k; repeatable. auto finds each capacity (default: "
+            "fractions of peak throughput).",
+            LOAD,
+        ),
+    ] = None,
+    connections: Annotated[
+        Text, _option("COUNT", "Client connections (default: 1, or 64 in a cluster).", LOAD)
+    ] = None,
+    duration: Annotated[
+        Text, _option("TIME", "About how long the command takes, such as 30s.", LOAD)
+    ] = None,
+    p99: P99 = None,
+    rejected_max: _RejectedMax = None,
+    check: _Check = False,
+    in_flight: Annotated[
+        Text,
+        _rare_option(
+            "COUNT",
+            "Messages in flight on all connections when measuring throughput (default: raised "
+            "until throughput stops growing).",
+            LOAD,
+        ),
+    ] = None,
+    before: Annotated[
+        Text,
+        _option("CODE", "Earlier checkout, revision or MODULE:FUNCTION.", COMPARISON),
+    ] = None,
+    target: Annotated[
+        Texts,
+        _option(
+            "NAME=URL",
+            "A running endpoint; repeatable, the first is the baseline. URL: grpc://, grpcs://, "
+            "zt:// or zts://HOST:PORT, then ?OPTION=VALUE&... with ca, cert, key, token_file "
+            "(files), server_name, cluster and node_id (ZT/1), metadata.KEY, metadata_file.KEY. "
+            "Needs --rate or --capacity.",
+            COMPARISON,
+        ),
+    ] = None,
+    capacity: Annotated[
+        bool | None,
+        typer.Option(
+            "--capacity/--no-capacity",
+            help="Also saturate the targets (default: no).",
+            show_default=False,
+            rich_help_panel=COMPARISON,
+        ),
+    ] = None,
+    variant: Annotated[
+        Texts, _rare_option("NAME", "Measure only this variant; repeatable.", COMPARISON)
+    ] = None,
+    without: Annotated[
+        Texts, _rare_option("NAME", "Omit this variant or proxy; repeatable.", COMPARISON)
+    ] = None,
+    cipher: Annotated[
+        Text, _rare_option("NAME", "aes-gcm (default) or chacha20.", COMPARISON)
+    ] = None,
+    rtt: Annotated[
+        Text, _rare_option("TIME", "Emulate this round-trip time, such as 20ms.", COMPARISON)
+    ] = None,
+    profile: Annotated[
+        Text, _rare_option("NAME", "quick (default), brief or standard.", MEASUREMENT)
+    ] = None,
+    blocks: Annotated[
+        Text,
+        _rare_option(
+            "COUNT",
+            "Repetitions with new processes; a verdict needs 6 (default: 12 for your workload).",
+            MEASUREMENT,
+        ),
+    ] = None,
+    seconds: Annotated[
+        Text,
+        _rare_option(
+            "SECONDS",
+            "Time for each variant, block and rate; for the whole run, see --duration (default: "
+            "1.9 for your workload, in short windows).",
+            MEASUREMENT,
+        ),
+    ] = None,
+    seed: Annotated[
+        Text,
+        _rare_option("NUMBER", "Seed for the order of the windows (default: random).", MEASUREMENT),
+    ] = None,
+    port: Annotated[
+        Text, _rare_option("PORT", "First port to listen on (default: free ones).", MEASUREMENT)
+    ] = None,
+    scheduler: Annotated[
+        Text, _rare_option("URL", "Run on the workers of this Dask scheduler.", CLUSTER)
+    ] = None,
+    hosts: Annotated[
+        Texts, _rare_option("A,B", "Start a Dask cluster on these hosts over SSH.", CLUSTER)
+    ] = None,
+    place: Annotated[
+        Texts,
+        _rare_option(
+            "ROLE=WORKER",
+            "Where generator, proxy, gateway or broker runs; repeatable (default: the first "
+            "worker serves, the others generate load).",
+            CLUSTER,
+        ),
+    ] = None,
+    remote_python: Annotated[
+        Text, _rare_option("PATH", "Python on the hosts (default: the same path as here).", CLUSTER)
+    ] = None,
+    tls_ca_file: Annotated[Text, _rare_option("FILE", "The Dask cluster's CA.", CLUSTER)] = None,
+    tls_cert: Annotated[
+        Text, _rare_option("FILE", "Client certificate for the scheduler.", CLUSTER)
+    ] = None,
+    tls_key: Annotated[
+        Text, _rare_option("FILE", "Private key of that certificate.", CLUSTER)
+    ] = None,
+    config: Annotated[Path | None, _option("FILE", "TOML file with these options.", FILES)] = None,
+    directory: Annotated[
+        Text,
+        _rare_option(
+            "DIR",
+            "Folder of the record; an unfinished one is resumed (default: a new one in results/).",
+            FILES,
+        ),
+    ] = None,
+    label: Annotated[Text, _rare_option("TEXT", "A name for this run in reports.", FILES)] = None,
+    csv: Csv = None,
+    verbose: Verbose = False,
+) -> None:
+    """Measure your workload or the presets. Repeat it to resume a stopped run."""
+    from ztransport_bench.job import Job
+
+    overrides = {}
+    for name, value in context.params.items():
+        is_setting = name not in ("config", "verbose", "check")
+        # A repeatable option that is not given arrives empty, and must not override the file.
+        if is_setting and value not in ((), []):
+            overrides[name] = value
+    settings = Settings() if config is None else read(config)
+    job = Job(settings.changed(overrides), _recorded_command(sys.argv[1:]))
+    _run(job, verbose=verbose, check=check)
+
+
+# ruff: enable[ARG001]
+
+
+def _recorded_command(arguments: Sequence[str]) -> str:
+    """Format the command line for the record, hiding metadata values, which may be tokens."""
+    words = ["ztransport"]
+    for word in arguments:
+        if words[-1] == "--metadata" or word.startswith("--metadata="):
+            words.append(re.sub(r"(?s)^((?:--metadata=)?[^=]*)=.*", r"\1=...", word))
+        elif words[-1] == "--target" or word.startswith("--target="):
+            words.append(targets.redacted(word))
+        else:
+            words.append(word)
+    return shlex.join(words)
+
+
+def _run(job: Job, *, verbose: bool, check: bool) -> None:
+    """Measure and report. After an interruption, report the windows that were measured."""
+    from ztransport_bench.run import manifest
+    from ztransport_bench.testbed.hosts import HostLost
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        progress = Progress()
+
+        def preview(directory: record.RunDirectory) -> None:
+            progress.preview(lambda: _provisional_answer(directory, progress))
+
+        finished = job.run_in_terminal(progress, preview)
+        run, summary = job.analysis.summarise(finished)
+        _report(run, summary, job.csv, verbose=verbose, check=check)
+    except (KeyboardInterrupt, HostLost) as error:
+        # The report raises BenchError for an unfinished run, or for one without a record yet.
+        with suppress(BenchError):
+            if job.directory is not None and record.open_run(job.directory).windows:
+                report_command(job.directory, csv=job.csv, verbose=verbose)
+        cause = str(error) or "interrupted"
+        raise InvalidMeasurement(manifest.interrupted(job.directory, cause)) from None
+    except BenchError as error:
+        if not (check and error._is_servers_fault and job.directory):
+            raise
+        # The user's server stopped the run. That is a failed check, and no mistake in the command.
+        typer.echo(f"ztransport: {error}", err=True)
+        summary = statistics.summarise(record.open_run(job.directory))
+        _, line = check_line.line_of(summary, None)
+        typer.echo(line)
+        raise typer.Exit(REGRESSION) from None
+
+
+def _provisional_answer(directory: record.RunDirectory, progress: Progress) -> str:
+    run = record.Run(directory.path, directory.manifest, directory.windows)
+    text = provisional.render(run, is_redrawn=progress.console.is_terminal)
+    return f"\n{text}\n" if text else ""
+
+
+@app.command("report", cls=Command)
+def report_command(
+    directory: Annotated[Path, typer.Argument(help="The folder that bench run wrote.")],
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print the numbers as JSON.", rich_help_panel=FILES)
+    ] = False,
+    csv: Csv = None,
+    verbose: Verbose = False,
+    p99: P99 = None,
+    *,
+    rejected_max: _RejectedMax = None,
+    check: _Check = False,
+) -> None:
+    """Print the result of a run, and rebuild its page."""
+    run = record.open_run(directory)
+    if p99 is not None:
+        run.manifest["p99_budget_s"] = budget(p99)
+    if rejected_max is not None:
+        run.manifest["rejected_max"] = quantities.share("--rejected-max", rejected_max)
+    _report(run, statistics.summarise(run), csv, as_json=as_json, verbose=verbose, check=check)
+
+
+def _report(
+    run: record.Run,
+    summary: statistics.Summary,
+    csv: Path | None,
+    *,
+    verbose: bool,
+    check: bool,
+    as_json: bool = False,
+) -> None:
+    """Print a run's results and write its files. With `check`, exit with the check's code."""
+    from ztransport_bench.report import page
+
+    if csv is not None:
+        export.write_csv(csv, summary)
+    pair = before_after.result_of(run, summary)
+    if as_json:
+        decided = decision.as_json(decision.decide(summary))
+        change = {"change": pair.figures()} if pair else {}
+        document = {**summary.as_json(), "decision": decided, **change}
+        typer.echo(json.dumps(document, indent=1))
+    else:
+        typer.echo(before_after.answer_with(pair, summary))
+        if verbose and pair:
+            typer.echo(f"\n{grid_text(pair.table(is_verbose=True))}\n\n{before_after.ONE_SIDE}")
+        if verbose:
+            typer.echo(f"\n{details(summary)}\n")
+        typer.echo(f"Page: {page.build(run, summary)}")
+    if check:
+        result, line = check_line.line_of(summary, pair)
+        typer.echo(line, err=as_json)
+        raise typer.Exit(_EXIT_CODES[result])
+    if fault := coverage.fault(summary):
+        raise InvalidMeasurement(fault)
+
+
+@app.command("compare", cls=Command)
+def compare_command(
+    before: Annotated[Path, typer.Argument(metavar="A", help="The run to compare with.")],
+    after: Annotated[Path, typer.Argument(metavar="B", help="The new run.")],
+    threshold: Annotated[
+        Text,
+        _option(
+            "PERCENT",
+            "Exit with 1 if B is worse by more (default: 10, or no limit between different "
+            "machines).",
+        ),
+    ] = None,
+    metric: Annotated[
+        Texts,
+        _option(
+            "NAME",
+            "The metric to check: throughput (default), p50, p99 or cpu; repeatable.",
+        ),
+    ] = None,
+    html: Annotated[Path | None, _option("FILE", "Also write the comparison as a page.")] = None,
+) -> None:
+    """Show two runs side by side, and fail on a regression.
+
+    The exit code is 1 for a regression or a broken variant, and 3 for a missing one. With
+    --threshold or --metric, it is also 3 whenever the runs cannot tell.
+    """
+    comparison = compare.of(
+        record.open_run(before), record.open_run(after), threshold, metric or ()
+    )
+    typer.echo(comparison)
+    if html is not None:
+        from ztransport_bench.report import page
+
+        typer.echo(f"Page: {page.build_comparison(html, comparison)}")
+    is_gate = threshold is not None or bool(metric)
+    if is_gate or comparison.regressions or comparison.faults:
+        raise typer.Exit(_EXIT_CODES[comparison.result])
+
+
+@app.command("list")
+def list_command() -> None:
+    """List the profiles, variants, workloads and proxies."""
+    from ztransport_bench.cli import listing
+
+    typer.echo(listing.text())
+
+
+@app.command("env")
+def env_command() -> None:
+    """Print the machine, versions and proxies as JSON."""
+    from ztransport_bench.cli import listing
+
+    typer.echo(json.dumps(listing.surroundings(), indent=1))
+
+
+@app.command("doctor")
+def doctor_command() -> None:
+    """Check this machine for what would disturb a measurement."""
+    from ztransport_bench.cli import doctor
+
+    findings = doctor.examine()
+    typer.echo(doctor.text(findings))
+    if any(finding.level == doctor.SPOILS for finding in findings):
+        raise typer.Exit(INVALID)
+
+
+@app.command("wiretap")
+def wiretap_command() -> None:
+    """Tap each hop to a server, and show which can be read."""
+    from ztransport_bench import proxies
+    from ztransport_bench.cli import wiretap
+
+    tools, missing = proxies.found()
+    taps, marker = wiretap.prove(wiretap.possible(tools))
+    typer.echo(wiretap.table(taps, marker))
+    for reason in missing.values():
+        typer.echo(f"left out: {reason}", err=True)
+    if not all(tap.is_as_expected(marker) for tap in taps):
+        raise BenchError("a hop is not what it should be: see the table")
+
+
+def _add_program(name: str, module: str, text: str) -> None:
+    """Add a subcommand that passes all its arguments, even `--help`, to one of `PROGRAMS`."""
+    pass_through = {
+        "allow_extra_args": True,
+        "ignore_unknown_options": True,
+        "help_option_names": [],
+    }
+
+    @app.command(name, help=text, hidden=True, context_settings=pass_through)
+    def _program(context: typer.Context) -> None:
+        os.execv(sys.executable, [sys.executable, "-m", module, *context.args])
+
+
+for _name, (_module, _text) in PROGRAMS.items():
+    _add_program(_name, _module, _text)
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run one command and return its exit code."""
+    # Replace characters that the terminal's encoding lacks, such as µ, instead of failing.
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="replace")
+    try:
+        code = app(list(arguments), prog_name="ztransport bench", standalone_mode=False)
+    except BenchError as error:
+        typer.echo(f"ztransport: {error}", err=True)
+        return INVALID if isinstance(error, InvalidMeasurement) else MISTAKE
+    except MemoryError:
+        typer.echo("ztransport: out of memory; the record is too large for this machine", err=True)
+        return MISTAKE
+    return code if isinstance(code, int) else 0

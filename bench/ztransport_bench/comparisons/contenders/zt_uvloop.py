@@ -1,8 +1,0 @@
-"""ztransport under uvloop."""
-
-import uvloop
-
-from ztransport_bench.comparisons.contenders.zt_asyncio import AsyncioFace
-from ztransport_bench.comparisons.contenders.zt_face import FaceContender
-
-CONTENDER = FaceContender(AsyncioFace(uvloop.new_event_loop))

@@ -1,0 +1,82 @@
+"""The experiment that a manifest describes, with the defaults for records of earlier releases."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields
+
+from ztransport_bench.record.file import Record
+
+
+@dataclass(frozen=True, slots=True)
+class Scenario:
+    """A manifest's "scenario". A key that is absent or null has its default here."""
+
+    variants: Sequence[str] = ()
+    workloads: Sequence[str] = ()
+    blocks_asked: int = 0
+    """The planned number of blocks."""
+    advisory: Sequence[str] = ()
+    """The variants that only inform the advice. A check does not judge them."""
+    targets: Sequence[Record] = ()
+    """The external endpoints of `--target`."""
+    custom: Record = field(default_factory=dict)
+    """The user's workload; empty in a run of presets."""
+    sizes: Mapping[str, Record] = field(default_factory=dict)
+    """The workloads of `--sizes`, by name."""
+    cluster: Sequence[str] = ()
+    """The workloads that run in a cluster."""
+    grpc: Sequence[str] = ()
+    """The workloads that use gRPC."""
+    lead: Sequence[str] = ()
+    """The workloads that are measured first."""
+    shown: Sequence[str] = ()
+    """The workloads of the summary; all if empty."""
+    brokers: Mapping[str, int] = field(default_factory=dict)
+    """The number of brokers of each workload that has several."""
+    sparse: Mapping[str, int] = field(default_factory=dict)
+    """The number of blocks of each workload that has a number of its own."""
+    titles: Mapping[str, str] = field(default_factory=dict)
+    """The title of each workload."""
+    calibration: Mapping[str, Record] = field(default_factory=dict)
+    """By workload, the results of the probes before the first block."""
+    peaks: Mapping[str, float] = field(default_factory=dict)
+    """By workload, the calibrated closed-loop throughput on which offered rates are based."""
+    sweeps: Mapping[str, Sequence[float]] = field(default_factory=dict)
+    """By workload, the rates that are offered."""
+    placement: Mapping[str, int] = field(default_factory=dict)
+    """The core of each role."""
+    cluster_placement: Mapping[str, int] = field(default_factory=dict)
+    """The core of each role in the workloads of `cluster`."""
+    rates_asked: Sequence[float] = ()
+    """The rates of `--rate`."""
+    latency_rate: float | None = None
+    """The profile's rate for measuring latency. A slow workload is offered less."""
+    ladder: bool = False
+    """Whether the run chose `rates_asked` itself, for `--rate auto`."""
+    staircases: Mapping[str, Record] = field(default_factory=dict)
+    """By workload, the length of the capacity search's windows, and each variant's first rate."""
+    staircase_budget_s: float | None = None
+    """The budget for the p99 that the capacity search follows."""
+    staircase_fit: bool = False
+    """Whether capacities are fitted to the search's windows. Earlier releases did not fit them."""
+    ceilings: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
+    """Only in records of 0.6.0: the highest rate offered, by workload and variant."""
+    duration_s: float | None = None
+    """The value of `--duration`."""
+    sized: Record | None = None
+    """The profile's fields that were changed to fit `--duration`; None until the plan is sized."""
+    open_s: float | None = None
+    """The profile's seconds of open loop."""
+    emulated_rtt_s: float | None = None
+    reference: Record | None = None
+    """The workload of the echo that tracks the machine's speed; None if the run has none."""
+
+
+_KEYS = frozenset(scenario_field.name for scenario_field in fields(Scenario))
+
+
+def scenario_of(manifest: Record) -> Scenario:
+    """Read a manifest's scenario. It is not cached, because a run updates its manifest."""
+    stored = manifest["scenario"].items()
+    return Scenario(**{key: value for key, value in stored if key in _KEYS and value is not None})

@@ -1,0 +1,171 @@
+"""Chooses a run's charts, for the page and for `ztransport_bench.charts` alike."""
+
+from __future__ import annotations
+
+import io
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+from matplotlib.figure import Figure
+
+from ztransport_bench.record import Run
+from ztransport_bench.report import before_after
+from ztransport_bench.report.charts import (
+    change_chart,
+    lead_chart,
+    plots,
+    size_charts,
+    style,
+    timeline,
+)
+from ztransport_bench.report.format import words
+from ztransport_bench.report.tables.workload_tables import closed_scenes
+from ztransport_bench.report.text import capacity_text, core_notes, size_tables
+from ztransport_bench.stats import size_groups
+from ztransport_bench.stats.statistics import Summary
+from ztransport_bench.stats.sweep import Sweep, grpc_scene, main_sweep
+from ztransport_bench.verdict.decision import Decision, decide
+
+THROUGHPUT = "Throughput"
+CAPACITY = "Capacity"
+COST = "Cost at the stated rate"
+TAIL = "p99 latency against offered rate"
+SCREEN_DPI = 120
+"""Jupyter shows a figure at this size."""
+SCREEN_DENSITY = 2
+"""A figure has this multiple of the pixels along each side, to stay sharp on dense displays."""
+
+
+class Drawing(NamedTuple):
+    """A chart, the name that keeps its ids unique in a page, and what it shows."""
+
+    figure: Figure
+    name: str
+    caption: str
+    remark: str = ""
+
+
+def by_caption(run: Run, summary: Summary) -> dict[str, Figure]:
+    """Return all charts of a run's page. Raises BenchError."""
+    pair = before_after.result_of(run, summary)
+    drawings = list(main_drawings(run, summary, pair, decide(summary)))
+    if not pair and (lead := lead_drawing(summary)):
+        drawings.insert(0, lead)
+    if not pair and (grpc := grpc_drawing(summary)):
+        drawings.append(grpc)
+    figures = {}
+    uses = Counter[str]()
+    for figure, _, caption, _ in drawings:
+        uses[caption] += 1
+        unique_caption = f"{caption} ({uses[caption]})" if uses[caption] > 1 else caption
+        figures[unique_caption] = figure
+        with style.applied(plots.STYLE):  # Ticks take the style in force at their first drawing.
+            figure.draw_without_rendering()
+        # Without this, Jupyter displays a figure only after pyplot has drawn one.
+        vars(figure)["_repr_png_"] = partial(_png, figure)
+    return figures
+
+
+def _png(figure: Figure) -> tuple[bytes, dict[str, int]]:
+    picture = io.BytesIO()
+    with style.applied(plots.STYLE):
+        figure.savefig(picture, format="png", dpi=SCREEN_DPI * SCREEN_DENSITY)
+    return picture.getvalue(), {"width": round(SCREEN_DPI * figure.get_figwidth())}
+
+
+def lead_drawing(summary: Summary) -> Drawing | None:
+    """Draw the chart that leads the page, if the run has one."""
+    if (figure := lead_chart.chart(summary)) is None:
+        return None
+    return Drawing(figure, "lead", lead_chart.CAPTION)
+
+
+def main_drawings(
+    run: Run, summary: Summary, pair: before_after.Result | None, decision: Decision
+) -> Iterator[Drawing]:
+    """Draw the charts below the page's table of figures."""
+    if sizes := size_groups.sweeps_by_size(summary):
+        yield from _draw_sizes(run, sizes)
+    elif pair is None:
+        yield from _draw_variants(summary, decision)
+        yield from _draw_timelines(run)
+    else:
+        # With `--before`, a chart that compares variants would show one side as if it were both.
+        yield from _draw_before_and_after(run, pair)
+
+
+def grpc_drawing(summary: Summary) -> Drawing | None:
+    """Draw the chart of the page's section on gRPC, if it has one."""
+    if (scene := grpc_scene(summary)) is None:
+        return None
+    return Drawing(plots.cpu_per_call(scene), "grpc", "CPU time of a call")
+
+
+def _draw_sizes(run: Run, sizes: size_groups.Sweeps) -> Iterator[Drawing]:
+    for number, (caption, figure) in enumerate(size_charts.by_caption(sizes)):
+        yield Drawing(figure, f"sizes{number}", caption, size_charts.REMARK)
+    for size, sweep in sizes.items():
+        windows = [window for window in run.windows if window["workload"] == sweep.workload]
+        yield from _draw_timelines(replace(run, windows=windows), size_tables.span([size]))
+
+
+def _draw_before_and_after(run: Run, pair: before_after.Result) -> Iterator[Drawing]:
+    if figure := change_chart.chart(pair):
+        yield Drawing(figure, "change", change_chart.CAPTION)
+    timelines = [*_draw_timelines(pair.runs[0], "before"), *_draw_timelines(run, "now")]
+    timeline.align([drawing.figure for drawing in timelines])
+    yield from timelines
+
+
+def _draw_variants(summary: Summary, decision: Decision) -> Iterator[Drawing]:
+    """Draw cost, throughput and latency. If the run asks how much load fits, that comes first."""
+    sweep = main_sweep(summary)
+    figures = {
+        COST: plots.added(sweep),
+        THROUGHPUT: plots.overview(summary) or plots.throughput(sweep),
+    }
+    if sweep.stated:
+        figures[f"Latency: {words.title(sweep.stated)}"] = _plot_latency(sweep)
+    if len(sweep.rates) > 1:
+        against_rate = {
+            TAIL: plots.latency(sweep, 0.99),
+            "Server cores against offered rate": None if sweep.has_targets else plots.cores(sweep),
+        }
+        if decision.capacity:
+            figures = {**against_rate, **figures}
+        else:
+            figures.update(against_rate)
+    figures = {CAPACITY: plots.capacity(decision), **figures}
+    remarks = {
+        THROUGHPUT: core_notes.sentences(summary.manifest, closed_scenes(summary, sweep)),
+        TAIL: f"{plots.MARKS} {plots.STEPS}" if sweep._steps else plots.MARKS,
+        CAPACITY: capacity_text.STAIRCASE,
+    }
+    for number, (caption, figure) in enumerate(figures.items()):
+        if figure and any(panel.has_data() for panel in figure.axes):
+            yield Drawing(figure, f"chart{number}", caption, remarks.get(caption, ""))
+
+
+def _plot_latency(sweep: Sweep) -> Figure:
+    """Plot the percentiles. A run that has no intervals and no throughput gets its medians."""
+    figure = plots.percentiles(sweep)
+    if sweep.closed or figure.axes[0].has_data():
+        return figure
+    label = "median latency in µs"
+    return plots.bars(sweep.stated, lambda costs: costs.p50_us, words.supported_duration, label)
+
+
+def _draw_timelines(run: Run, part: str = "") -> Iterator[Drawing]:
+    """Draw each sustained load over time. `part` names the size or side that `run` holds."""
+    id_suffix = "".join(character for character in part if character.isalnum())
+    for number, window in enumerate(run.windows):
+        figure = timeline.chart(window, run.manifest.get("p99_budget_s"))
+        if figure is None:
+            continue
+        caption = timeline.caption(window)
+        if part:
+            caption += f", {part}"
+        yield Drawing(figure, f"timeline{number}{id_suffix}", caption, timeline.REMARK)

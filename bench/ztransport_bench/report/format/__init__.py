@@ -1,0 +1,1 @@
+"""Formats numbers, names and tables."""

@@ -1,0 +1,526 @@
+"""Formats variant names, numbers, ratios and plain-text tables for reports."""
+
+from __future__ import annotations
+
+import math
+import re
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import groupby, islice, zip_longest
+from typing import NamedTuple
+
+from ztransport.cli._terminal import printable
+from ztransport_bench.plan.settings import is_custom
+from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS, TARGET
+from ztransport_bench.stats import coverage, intervals, terms
+from ztransport_bench.stats import statistics as st
+from ztransport_bench.stats.intervals import Estimate
+from ztransport_bench.stats.statistics import Comparison, Costs, Scene
+
+__all__ = [
+    "WIDTH",
+    "Grid",
+    "aligned",
+    "bounds",
+    "brief_change",
+    "brief_way",
+    "change",
+    "count",
+    "duration",
+    "durations",
+    "estimate",
+    "found",
+    "listed",
+    "marked",
+    "narrowed",
+    "noise",
+    "percent",
+    "proxy",
+    "shortened",
+    "signed",
+    "state",
+    "statuses",
+    "supported",
+    "supported_duration",
+    "supported_interval",
+    "title",
+    "way",
+    "wrapped",
+]
+
+WIDTH = 80
+NAME_WIDTH_MIN = 16
+_FIRST_WIDTH_MIN = 8
+_CELL_WIDTHS = {"p50": 6, "p90": 6, "p99": 9}
+"""The usual width of the cells that are wider than their heading."""
+_NOTICES = ("state", "budget", "rejected", "failed", "unfinished")
+"""The columns that have no usual width, and count with that of their widest cell."""
+UNKNOWN = "-"
+RANGE_FACTOR = 2.0
+"""A time whose interval spans more than this factor is shown as that range."""
+IN_FLIGHT = re.compile(r", ((?:up to )?[\d,]+ in flight)")
+PROXY_TITLES = {"haproxy": "HAProxy", "envoy": "Envoy", "relay": "the built-in relay"}
+
+
+class Grid(NamedTuple):
+    """A table's headers and cells, before it is rendered as text or HTML."""
+
+    headers: list[str]
+    rows: list[list[str]]
+
+
+class Heading(str):
+    """A column's heading that also knows its group, such as a cluster's choice "every hop".
+
+    It is a `str`, so that a `Grid` keeps plain headers for all code that ignores choices. Only
+    `spans` reads `choice`, to put a second line of headings above the columns.
+
+    Any operation on the text, such as an f-string or `rjust`, returns a plain `str` without the
+    choice. So finish the text first, and put the `Heading` itself into the `Grid`.
+    """
+
+    __slots__ = ("choice",)
+    choice: str
+
+    @classmethod
+    def of(cls, text: str, choice: str) -> Heading:
+        """Return `text` as the heading of a column that belongs to `choice`."""
+        heading = cls(text)
+        heading.choice = choice
+        return heading
+
+
+def spans(grid: Grid) -> list[tuple[str, int]]:
+    """List the choices that a table's columns belong to, each with its number of columns.
+
+    Columns without a choice have an empty one. The list is empty if no column has a choice.
+    """
+    choices = [header.choice if isinstance(header, Heading) else "" for header in grid.headers]
+    if not any(choices):
+        return []
+    return [(choice, len(list(columns))) for choice, columns in groupby(choices)]
+
+
+def _padded_headers(grid: Grid) -> list[str]:
+    """Return the headers. A choice's only column is widened, so that the choice fits above it."""
+    headers = list(grid.headers)
+    column = 0
+    for choice, column_count in spans(grid):
+        if column_count == 1:
+            headers[column] = headers[column].rjust(len(choice))
+        column += column_count
+    return headers
+
+
+def aligned(grid: Grid) -> list[str]:
+    """Format a table without borders: the first column left-aligned, the others right-aligned.
+
+    A table wider than `WIDTH` loses the spaces before its percent signs, and then one space between
+    columns. If even that is not enough, a long name goes above its figures, and the table keeps all
+    spaces if they leave the first column `NAME_WIDTH_MIN`. As a last resort, wide cells wrap.
+    """
+    rows = [list(map(printable, row)) for row in (_padded_headers(grid), *grid.rows)]
+    rows, gap = _choose_spacing(rows)
+    if _figures_width(rows, gap) + gap + _FIRST_WIDTH_MIN > WIDTH:
+        rows = [part for row in rows for part in _wrap_cells(row)]
+
+    name_width, *figure_widths = _column_widths(rows)
+    room_for_names = WIDTH - sum(width + gap for width in figure_widths)
+    name_width = max(_FIRST_WIDTH_MIN, min(name_width, room_for_names))
+
+    lines = []
+    if choices := spans(grid):
+        lines.append(_choices_line(choices, [name_width, *figure_widths], gap))
+    for name, *cells in rows:
+        if len(name) <= name_width:
+            first_cell = name
+        else:
+            lines += wrapped(name)
+            first_cell = ""
+        padded = [first_cell.ljust(name_width), *map(str.rjust, cells, figure_widths)]
+        lines.append((" " * gap).join(padded).rstrip())
+    return lines
+
+
+def _choose_spacing(rows: list[list[str]]) -> tuple[list[list[str]], int]:
+    """Return the rows with as many spaces as fit, and the gap between their columns."""
+    tight_rows = []
+    for name, *cells in rows:
+        tight_rows.append([name, *(cell.replace(" %", "%") for cell in cells)])
+    for layout, gap in ((rows, 2), (tight_rows, 2), (tight_rows, 1)):
+        if _width(layout, gap) <= WIDTH:
+            return layout, gap
+    # Nothing fits, so long names will get lines of their own.
+    if _figures_width(rows, 2) + 2 + NAME_WIDTH_MIN <= WIDTH:
+        return rows, 2
+    return tight_rows, 1
+
+
+def _choices_line(choices: Sequence[tuple[str, int]], widths: Sequence[int], gap: int) -> str:
+    """Format the line that names the choice above each group of columns."""
+    remaining_widths = iter(widths)
+    cells = []
+    for choice, column_count in choices:
+        width = sum(islice(remaining_widths, column_count)) + gap * (column_count - 1)
+        has_room_for_dashes = len(choice) <= width - 4
+        if choice and has_room_for_dashes:
+            cells.append(f" {choice} ".center(width, "-"))
+        else:
+            cells.append(choice[:width].rjust(width))
+    return (" " * gap).join(cells).rstrip()
+
+
+def _wrap_cells(row: Sequence[str]) -> Iterator[list[str]]:
+    """Spread a row over several lines, with an equal width for each of its figures."""
+    name, *cells = row
+    width = (WIDTH - _FIRST_WIDTH_MIN) // len(cells) - 1
+    wrapped_cells = (textwrap.wrap(cell, width, break_long_words=False) for cell in cells)
+    return map(list, zip_longest([name], *wrapped_cells, fillvalue=""))
+
+
+def _column_widths(rows: Sequence[Sequence[str]]) -> list[int]:
+    return [max(map(len, column)) for column in zip(*rows, strict=True)]
+
+
+def _width(rows: Sequence[Sequence[str]], gap: int) -> int:
+    return sum(width + gap for width in _column_widths(rows)) - gap
+
+
+def _figures_width(rows: Sequence[Sequence[str]], gap: int) -> int:
+    """Return the width of a table without its first column."""
+    return _width([row[1:] for row in rows], gap)
+
+
+def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
+    """Drop the `optional` columns, in order, until the table fits `WIDTH`.
+
+    Figures count with their usual width, so that noise never decides which columns appear.
+    """
+    columns = list(zip(grid.headers, *grid.rows, strict=True))
+    for header in optional:
+        names, *figure_columns = columns
+        width = max(map(len, names)) + sum(2 + _usual_width(column) for column in figure_columns)
+        if width > WIDTH:
+            columns = [column for column in columns if column[0] != header]
+    headers, *rows = map(list, zip(*columns, strict=True))
+    return Grid(headers, rows)
+
+
+def _usual_width(column: Sequence[str]) -> int:
+    header = column[0]
+    if header in _NOTICES:
+        return max(map(len, column))
+    return _CELL_WIDTHS.get(header, len(header))
+
+
+def wrapped(text: str, indent: str = "") -> list[str]:
+    """Wrap text to `WIDTH`, without separating a number from its interval or unit."""
+    # A NUL stands in for each space at which the line must not break.
+    glued = re.sub(r"(?<=\d) (?=%|±|[µm]?s\b)", "\0", printable(text))
+    lines = textwrap.wrap(glued, WIDTH, subsequent_indent=indent, break_on_hyphens=False)
+    return [line.replace("\0", " ") for line in lines]
+
+
+def shortened(text: str, width: int = WIDTH) -> str:
+    """Truncate text to `width`, and escape terminal control characters."""
+    return printable(text if len(text) <= width else f"{text[: width - 3]}...")
+
+
+def way(variant: str) -> str:
+    """Return a variant's display name, such as "TLS at nginx"."""
+    if isinstance(variant, st.TargetName):
+        # The user chose this name for a target, so it must not be read as a variant's.
+        return str(variant)
+    proxy_name = proxy(variant)
+    short_proxy_name = proxy_name.split(" ")[-1]  # "relay" for "the built-in relay"
+    display_names = {
+        st.PLAIN: "plaintext",
+        st.TWIN_1: "plaintext (control)",
+        st.TWIN_2: "plaintext (second control)",
+        st.TLS: "TLS in the process",
+        st.MTLS: "mutual TLS in the process",
+        GATEWAY_TLS: "TLS in the gateway",
+        EDGE: "TLS at the edge",
+        "proxy-plain": f"plaintext through {proxy_name}",
+        "proxy-tls": f"TLS at {proxy_name}",
+        "proxy-mesh": f"TLS, {short_proxy_name} pair",
+        "proxy-mtls": f"mutual TLS, {short_proxy_name} pair",
+        "proxy-sidecars": f"{short_proxy_name} mesh",
+    }
+    kind = variant.partition(":")[0]
+    return display_names.get(kind, variant.removeprefix(TARGET))
+
+
+def named(variant: str) -> str:
+    """Name a variant inside a sentence."""
+    if variant.startswith((st.PROXY_MESH, st.PROXY_MTLS)):
+        return way(variant).replace(", ", " in the ")
+    if variant.startswith(st.PROXY_SIDECARS):
+        return f"the {way(variant)}"
+    return way(variant)
+
+
+def capitalised(text: str) -> str:
+    """Capitalise the first letter. Unlike `str.capitalize`, this keeps the other capitals."""
+    return text[0].upper() + text[1:]
+
+
+def brief_way(variant: str) -> str:
+    """Return a shorter display name, for a table or chart that also has "TLS in the process"."""
+    return "mutual TLS" if variant == st.MTLS else way(variant).replace("the built-in ", "")
+
+
+def heading(variant: str) -> str:
+    """Return a variant's name as the heading of a narrow column."""
+    return "TLS" if variant == st.TLS else brief_way(variant)
+
+
+def proxy(variant: str) -> str:
+    """Return the display name of a variant's proxy; empty if it has none."""
+    name = variant.partition(":")[2].partition(" ")[0]
+    return PROXY_TITLES.get(name, name)
+
+
+def title(scene: Scene) -> str:
+    """Name a workload and its load, as in "request/reply 128 B at 50,000 messages/s"."""
+    if scene.load == "closed":
+        return f"{with_concurrency(scene.title, scene)}, closed loop"
+    return f"{workload(scene)} at {scene.rate or 0:,.0f} messages/s"
+
+
+def concurrency(scene: Scene) -> str:
+    """Name a closed loop's concurrency: "64 in flight"; empty if the record lacks it."""
+    counts = {costs.in_flight for costs in scene.costs if costs.in_flight}
+    if not counts:
+        return ""
+    text = f"{max(counts):,} in flight"
+    return f"up to {text}" if len(counts) > 1 else text
+
+
+def with_concurrency(name: str, scene: Scene) -> str:
+    """Append a closed loop's concurrency to a workload's name, unless the name states it."""
+    if "in flight" in name or "at a time" in name:
+        return name
+    in_flight = concurrency(scene)
+    return f"{name}, {in_flight}" if in_flight else name
+
+
+def workload(scene: Scene) -> str:
+    """Name a workload. At an offered rate, the concurrency of a user's closed loop is left out."""
+    if scene.load == "closed" or not is_custom(scene.workload):
+        return scene.title
+    return IN_FLIGHT.sub("", scene.title)
+
+
+def marked(text: str, *scenes: Scene) -> str:
+    """Append "rough" to a title if the results include measurements disturbed by other load."""
+    return f"{text}, {coverage.ROUGH}" if any(scene.rough for scene in scenes) else text
+
+
+def state(costs: Costs) -> str:
+    """Name a variant's overload or saturation at an offered rate; empty if there is none."""
+    if costs.state != terms.CARRIED:
+        return costs.state
+    return "load generator saturated" if costs.generator_is_saturated else ""
+
+
+def reason(reason: terms.Reason | None) -> str:
+    """Format why a variant is ruled out, or why the run cannot tell."""
+    if reason is None:
+        return ""
+    cause = reason.cause
+    figures = reason.figures
+    if cause in (terms.REJECTS, terms.SHEDS):
+        return f"{cause} {percent(*figures)}"
+    if cause == terms.MISSED:
+        return f"{percent(*figures)} {cause}"
+    if cause == terms.REACHED:
+        text = f"{cause} {count(figures[0])}/s"
+        if len(figures) > 1:  # The concurrency is given only if a higher one might raise the rate.
+            in_flight = figures[1]
+            text += f" with {in_flight:,} in flight" if in_flight else " in closed loop"
+        return text
+    if cause == terms.CAPACITY:
+        return f"{cause} of {count(figures[0])}/s"
+    return f"{cause} {' to '.join(map(duration, figures))}".strip()
+
+
+def listed(names: Sequence[str]) -> str:
+    """Join names as in a sentence: "a, b and c"."""
+    if not names:
+        return ""
+    all_but_last = ", ".join(names[:-1])
+    return " and ".join(part for part in (all_but_last, names[-1]) if part)
+
+
+def noise(scene: Scene, metric: str) -> str:
+    """Format how much a metric varies between two identical variants: "± 1.4 %"."""
+    floor = scene.floors.get(metric)
+    return "unknown" if floor is None else f"± {percent(floor - 1)}"
+
+
+def percent(share: float) -> str:
+    """A share as a percentage of two digits: 0.0142 is "1.4 %"."""
+    percentage = abs(share) * 100
+    return f"{percentage:.1f} %" if percentage < 10 else f"{percentage:.0f} %"
+
+
+def statuses(counts: Mapping[str, int], offered: int) -> str:
+    """Calls by their gRPC status: "NOT_FOUND 1,200 (50 %)"."""
+    return ", ".join(
+        f"{name} {count:,} ({percent(count / max(1, count, offered))})"
+        for name, count in counts.items()
+    )
+
+
+def signed(ratio: float) -> str:
+    """A ratio as a change: 1.08 is "+8 %"."""
+    return f"{round(100 * (ratio - 1)):+,} %"
+
+
+def bounds(ratio: Estimate) -> str:
+    """A ratio's interval as changes, rounded outwards: "(-2 to +3 %)"."""
+    # Rounding to six places first keeps a float's error from adding a whole percent.
+    low = round(100 * (ratio.low - 1), 6)
+    high = round(100 * (ratio.high - 1), 6)
+    # An upper end just below zero stays "-0", which shows that the interval excludes zero.
+    signed_high = math.copysign(math.ceil(high), high)
+    return f"({math.floor(low):+,} to {signed_high:+,.0f} %)"
+
+
+def change_range(ratio: Estimate) -> str:
+    """Format an interval that is too wide for a point figure: "-26 to +4 %"."""
+    return bounds(ratio).strip("()")
+
+
+def found(ratio: Estimate, finding: str) -> str:
+    """Format a ratio with its interval, as a difference, a tie or inconclusive."""
+    if finding == intervals.TIE:
+        return f"tie {bounds(ratio)}"
+    if finding == intervals.DIFFERENCE and ratio.low >= 2:
+        # For a ratio of 2 or more, whole percents would be more digits than the interval supports.
+        added = replace(ratio, median=ratio.median - 1, low=ratio.low - 1, high=ratio.high - 1)
+        return "+{} % (+{} to +{} %)".format(*supported_interval(added.scaled(100)))
+    if finding == intervals.DIFFERENCE:
+        return f"{signed(ratio.median)} {bounds(ratio)}"
+    interval = bounds(ratio) if ratio.has_verdict else ""
+    return f"{signed(ratio.median)} {finding} {interval}".strip()
+
+
+def change(comparison: Comparison | None) -> str:
+    """Format a comparison as a table cell, or a dash if it is missing."""
+    return UNKNOWN if comparison is None else found(comparison.ratio, comparison.finding)
+
+
+def brief_change(comparison: Comparison) -> str:
+    """Format a comparison compactly, with the longer side of its interval: "-51 % ±4"."""
+    ratio = comparison.ratio
+    if comparison.is_noise:
+        return change_range(ratio)
+    return with_reach(ratio) if ratio.has_verdict else f"about {signed(ratio.median)}"
+
+
+def with_reach(ratio: Estimate) -> str:
+    """Format a ratio as a change, with the longer side of its interval if it has one.
+
+    A certain change is shown as a range if ± would reach zero.
+    """
+    if ratio.generations < 2:
+        return f"about {signed(ratio.median)}"
+    points = math.ceil(round(100 * reach(ratio), 6))
+    if ratio.excludes_one and points >= abs(round(100 * (ratio.median - 1))):
+        return change_range(ratio)
+    return f"{signed(ratio.median)} ±{points:,}"
+
+
+def reach(value: Estimate) -> float:
+    """Return the distance from an estimate to the farther end of its interval."""
+    return max(value.high - value.median, value.median - value.low)
+
+
+def supported(value: Estimate | None, digits_max: int = 3) -> str:
+    """Format an estimate down to the leading digit of its uncertainty: 87,400 ±6,000 is "87,000".
+
+    It keeps two significant digits, since one would show 3,600 and 3,400 as 4,000 and 3,000.
+    """
+    return UNKNOWN if value is None else supported_interval(value, 2, digits_max)[0]
+
+
+def supported_interval(value: Estimate, digits_min: int = 2, digits_max: int = 3) -> list[str]:
+    """Format an estimate and its two bounds like `supported`, all down to the same place."""
+    # A place is a power of ten: 3 for thousands, and -1 for tenths.
+    leading_place = math.floor(math.log10(abs(value.median) or 1))
+    if value.has_verdict:
+        uncertain_place = math.floor(math.log10(reach(value) or 1e-9))
+    else:
+        uncertain_place = leading_place - 1
+    coarsest_place = leading_place + 1 - digits_min
+    finest_place = leading_place + 1 - digits_max
+    decimals = -min(coarsest_place, max(uncertain_place, finest_place))
+    numbers = (value.median, value.low, value.high)
+    return [f"{round(number, decimals):,.{max(0, decimals)}f}" for number in numbers]
+
+
+def supported_duration(us: Estimate | None, digits_max: int = 2) -> str:
+    """Format microseconds with the digits that their interval supports, or else as a range."""
+    if us is None:
+        return UNKNOWN
+    if us.has_verdict and us.high > RANGE_FACTOR * us.low > 0:
+        scale, unit = _unit(us.high)
+        low = _round_to_digits(us.low / scale, 1)
+        high = _round_to_digits(us.high / scale, 1)
+        return f"{low:,g} to {high:,g} {unit}"
+    scale, unit = _unit(abs(us.median))
+    return f"{supported(us.scaled(1 / scale), digits_max)} {unit}"
+
+
+def estimate(one: Estimate | None, digits: int = 2) -> str:
+    """Format an estimate with its confidence interval: "1.20 (1.10 to 1.30)"."""
+    if one is None:
+        return UNKNOWN
+    return f"{one.median:.{digits}f} ({one.low:.{digits}f} to {one.high:.{digits}f})"
+
+
+def count(value: float | None) -> str:
+    """A number with three significant digits: 260,412 is "260,000"."""
+    if value is None:
+        return UNKNOWN
+    decimals = 0 if value >= 10 else 1
+    return f"{_round_to_digits(value, 3):,.{decimals}f}"
+
+
+def duration(us: float | None) -> str:
+    """Format microseconds as µs, ms or s, whichever fits."""
+    if us is None or math.isnan(us):
+        return UNKNOWN
+    scale, unit = _unit(us)
+    return f"{_format_time(us / scale)} {unit}"
+
+
+def durations(us: Estimate | None) -> str:
+    """Microseconds with their interval in the same unit: "1.3 ms (0.9 to 1.9)"."""
+    if us is None or not us.has_verdict:
+        return duration(us.median if us else None)
+    scale, _ = _unit(us.median)
+    low = _format_time(us.low / scale)
+    high = _format_time(us.high / scale)
+    return f"{duration(us.median)} ({low} to {high})"
+
+
+def _unit(us: float) -> tuple[float, str]:
+    """Return the unit that suits a time: its length in µs, and its symbol."""
+    if us < 1e3:
+        return 1, "µs"
+    if us < 1e6:
+        return 1e3, "ms"
+    return 1e6, "s"
+
+
+def _format_time(value: float) -> str:
+    decimals = 1 if value < 10 else 0
+    return f"{value:,.{decimals}f}"
+
+
+def _round_to_digits(value: float, significant_digits: int) -> float:
+    return float(f"{value:.{significant_digits}g}")

@@ -1,0 +1,131 @@
+"""States the CPU time that an advice rests on, as percentages of plaintext's."""
+
+from __future__ import annotations
+
+import math
+
+from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS
+from ztransport_bench.report.format import words
+from ztransport_bench.stats import statistics as st
+from ztransport_bench.stats import terms
+from ztransport_bench.stats.statistics import Scene
+from ztransport_bench.stats.sweep import Sweep, paired
+from ztransport_bench.verdict.decision import Evidence
+
+EXPOSED = "with plaintext behind it"
+
+
+def sentences(
+    evidence: Evidence, chosen: str, subject: str, *, is_brief: bool = False
+) -> list[str]:
+    """State what a choice and its rival add, at the stated rate or else at full load.
+
+    `subject` names the choice. A brief sentence follows one that has said what is added.
+    """
+    sweep = evidence.sweep
+    rival = rival_of(sweep, chosen)
+    for scene in (sweep.stated, sweep.closed):
+        if scene is None:
+            continue
+        added = added_percent(scene, chosen)
+        if not added:
+            # Without a figure for plaintext, the two may still be compared with each other.
+            if saving := _saving(evidence, scene, chosen, subject):
+                return [saving]
+            continue
+        text = f"{subject} adds {added}"
+        if not is_brief:
+            text += " to the servers' CPU time"
+        if rival and (rivals := added_percent(scene, rival)):
+            text += f", and {short_name(sweep, rival)} {rivals}"
+        return [_under_load(evidence, scene, text), *_savings_that_bounds_hide(evidence, chosen)]
+    return []
+
+
+def _savings_that_bounds_hide(evidence: Evidence, chosen: str) -> list[str]:
+    """The rival's difference from plaintext may be unclear, but not that from the choice."""
+    sweep = evidence.sweep
+    rival = rival_of(sweep, chosen)
+    comparison = paired(sweep.stated or sweep.closed, rival or chosen, st.PLAIN, st.SERVER_CPU)
+    if rival is None or comparison is None or comparison.cost == terms.DEARER:
+        return []
+    for scene in (sweep.stated, sweep.closed):
+        if scene and (saving := _saving(evidence, scene, chosen, name(sweep, chosen))):
+            return [saving]
+    return []
+
+
+def added_percent(scene: Scene, variant: str) -> str:
+    """Format what a variant adds to plaintext's CPU time; empty if the run cannot tell."""
+    comparison = paired(scene, variant, st.PLAIN, st.SERVER_CPU)
+    if comparison is None or scene.obstacle(variant, st.PLAIN):
+        return ""
+    ratio = comparison.ratio
+    percent = round(100 * (ratio.median - 1))
+    if not ratio.has_verdict:
+        return f"about {percent:,} %" if percent > 0 else ""
+    reach = max(1, math.ceil(round(100 * words.reach(ratio), 6)))
+    # A ± that reaches zero would make a clear cost look like none.
+    if comparison.cost == terms.DEARER and reach < percent:
+        return f"{percent:,} % ±{reach:,}"
+    return f"at most {max(1, math.ceil(100 * (ratio.high - 1))):,} %"
+
+
+def _saving(evidence: Evidence, scene: Scene, chosen: str, subject: str) -> str:
+    """State how much less a choice needs than its rival; empty unless it clearly does."""
+    rival = rival_of(evidence.sweep, chosen)
+    if rival is None or scene.obstacle(chosen, rival):
+        return ""
+    comparison = paired(scene, chosen, rival, st.SERVER_CPU)
+    if comparison is None or comparison.cost != terms.CHEAPER:
+        return ""
+    less = words.percent(1 - comparison.ratio.median)
+    text = f"{subject} needs {less} less server CPU time than {name(evidence.sweep, rival)}"
+    return _under_load(evidence, scene, text)
+
+
+def _under_load(evidence: Evidence, scene: Scene, clause: str) -> str:
+    """Make a sentence of a clause. It names its load, unless that is the rate asked about."""
+    if scene.rate and scene.rate == evidence.rate:
+        return f"{words.capitalised(clause)}."
+    if scene.rate:
+        return f"At {scene.rate:,.0f} {evidence.sweep.noun} a second, {clause}."
+    if concurrency := words.concurrency(scene):
+        return f"With {concurrency}, {clause}."
+    return f"At full load, {clause}."
+
+
+def rival_of(sweep: Sweep, chosen: str) -> str | None:
+    """Return the main alternative that encrypts the same hops.
+
+    A run with only one choice may have none, and then compares across the hops.
+    """
+    proxy = sweep.proxies[0] or sweep.proxies[1] or sweep.best(EDGE)
+    others = []
+    for variant in (sweep.best(st.TLS), sweep.best(GATEWAY_TLS), proxy, sweep.mesh):
+        if variant and variant != chosen:
+            others.append(variant)
+    for variant in others:
+        if sweep.choice_of(variant) == sweep.choice_of(chosen):
+            return variant
+    if others and not sweep.has_two_choices:
+        return others[0]
+    return None
+
+
+def name(sweep: Sweep, variant: str) -> str:
+    """Name a variant in a sentence, with its plaintext hop unless two choices imply that."""
+    if sweep.has_two_choices:
+        return "TLS in the processes" if variant == st.TLS else words.named(variant)
+    if sweep.is_cluster and sweep.has_plaintext_inside(variant):
+        return f"{words.way(variant)} {EXPOSED}"
+    return words.named(variant)
+
+
+def short_name(sweep: Sweep, variant: str) -> str:
+    """Like `name`, but brief for the one proxy of each of two choices."""
+    if sweep.has_two_choices and variant == sweep.mesh:
+        return "the mesh"
+    if sweep.has_two_choices and variant == sweep.proxies[0]:
+        return words.proxy(variant)
+    return name(sweep, variant)

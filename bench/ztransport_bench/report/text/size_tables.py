@@ -1,0 +1,191 @@
+"""The advice and the tables of a run with `--sizes`."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby, pairwise
+
+from ztransport_bench.plan.settings import shown_item
+from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.report.format import words
+from ztransport_bench.report.tables import summary_tables
+from ztransport_bench.report.tables.summary_tables import IsReady, Section, always_ready
+from ztransport_bench.report.text import recommendation_text
+from ztransport_bench.stats import statistics as st
+from ztransport_bench.stats.size_groups import Size, Sweeps, split_by_size
+from ztransport_bench.stats.statistics import Scene, Summary
+from ztransport_bench.verdict.decision import Decision, decide
+
+
+def size_name(size: int) -> str:
+    """Name a size, with its payload file if the record has that."""
+    return shown_item(size, size.file if isinstance(size, Size) else None)
+
+
+def title(sizes: Sweeps) -> str:
+    """Name the workload with its range of sizes."""
+    for size, sweep in sizes.items():
+        if sweep.variants:
+            workload = words.IN_FLIGHT.sub("", sweep.title)
+            return workload.replace(size_name(size), span(list(sizes)), 1)
+    return sizes[min(sizes)].title
+
+
+def span(sizes: Sequence[int]) -> str:
+    """Name a range by its ends: "128 B to 4 KiB"."""
+    first = size_name(sizes[0])
+    last = size_name(sizes[-1])
+    return first if first == last else f"{first} to {last}"
+
+
+def advice(summary: Summary, rate: float | None = None, budget_s: float | None = None) -> str:
+    """Give the recommendation for each range of sizes that share one."""
+    return " ".join(lines(summary, rate, budget_s))
+
+
+def lines(summary: Summary, rate: float | None = None, budget_s: float | None = None) -> list[str]:
+    """Give the advice as one line for each range: failures, doubts, choices, and then remarks."""
+    decisions = {}
+    verdicts = {}
+    ranks = {}
+    for size, part in split_by_size(summary).items():
+        decisions[size] = decide(part, rate, budget_s)
+        verdicts[size] = _verdict(part, decisions[size])
+        ranks[verdicts[size]] = _rank(decisions[size])
+    ranges = sorted(by_range(verdicts), key=lambda where_and_text: ranks[where_and_text[1]])
+    ranges += by_range({size: _first_hop(decision) for size, decision in decisions.items()})
+
+    ranges_by_remark = defaultdict[str, list[str]](list)
+    for where, text in by_range({size: _remarks(decision) for size, decision in decisions.items()}):
+        ranges_by_remark[text].append(where)
+    for text, places in ranges_by_remark.items():
+        ranges.append((words.listed(places), text))
+
+    texts_by_range = defaultdict[str, list[str]](list)
+    for where, text in ranges:
+        texts_by_range[where].append(text)
+    sentences = []
+    for where, texts in texts_by_range.items():
+        sentences.append(f"{words.capitalised(where)}: {' '.join(texts)}")
+    if gaps := " or ".join(_gaps(decisions)):
+        sentences.append(f"The run cannot tell where the advice changes {gaps}: add sizes there.")
+    return sentences
+
+
+def _rank(decision: Decision) -> int:
+    """Order failures before doubts, and those before choices."""
+    if decision.recommended:
+        return 2
+    return 1 if decision.inconclusive else 0
+
+
+def by_range(texts: Mapping[int, str]) -> Iterator[tuple[str, str]]:
+    """Merge neighbouring sizes with the same text, and yield each text with its sizes in words."""
+    for text, group in groupby(texts, lambda size: texts[size]):
+        sizes = list(group)
+        if text:
+            preposition = "from" if len(sizes) > 1 else "at"
+            yield f"{preposition} {span(sizes)}", text
+
+
+def _verdict(summary: Summary, decision: Decision) -> str:
+    if not decision.recommended:
+        return recommendation_text.text(summary, decision)
+    verdict = recommendation_text.verdict(decision)
+    budget_s = decision._evidence.sweep.budget_s
+    if not budget_s:
+        return verdict
+    load = "in short windows"
+    if decision.sustained_rate and recommendation_text.advised(decision) == decision.recommended:
+        load = "under sustained load"
+    return f"{verdict} The p99 was within {words.duration(1e6 * budget_s)} {load}."
+
+
+def _first_hop(decision: Decision) -> str:
+    """Give the choice for the first hop. Without a recommendation, the verdict has it already."""
+    if not decision.recommended:
+        return ""
+    verdict = recommendation_text.private_verdict(decision)
+    return " ".join([verdict, *recommendation_text.unchecked_first_hop(decision)]).strip()
+
+
+def _remarks(decision: Decision) -> str:
+    """Qualify a recommendation. Without one, the verdict has all its reasons."""
+    if not decision.recommended:
+        return ""
+    reasons = recommendation_text.ruled_out(decision)
+    return " ".join([*reasons, *recommendation_text.some_rejections_note(decision)])
+
+
+def _gaps(decisions: Mapping[int, Decision]) -> Iterator[str]:
+    """Name the neighbouring sizes that have no choice in common."""
+    for (smaller, below), (larger, above) in pairwise(decisions.items()):
+        differs_on_every_hop = _are_disjoint(below.recommended, above.recommended)
+        if differs_on_every_hop or _are_disjoint(below.first_hop, above.first_hop):
+            yield f"between {size_name(smaller)} and {size_name(larger)}"
+
+
+def _are_disjoint(first: Sequence[str], second: Sequence[str]) -> bool:
+    return bool(first and second) and set(first).isdisjoint(second)
+
+
+def variants(sizes: Sweeps) -> list[str]:
+    """List the variants of all sizes, without the controls. Two choices have a pair each."""
+    first = sizes[min(sizes)]
+    if first.has_two_choices:
+        return first.shown
+    measured = dict.fromkeys(name for sweep in sizes.values() for name in sweep.variants)
+    names = first.by_choice(measured)
+    return [name for name in names if name not in TWINS] or names
+
+
+def scenes(sizes: Sweeps, metric: str) -> dict[int, Scene]:
+    """Return the results that show a metric, for each size that has them."""
+    scenes_by_size = {}
+    for size, sweep in sizes.items():
+        scene = sweep.closed if metric == st.THROUGHPUT else sweep.stated
+        if scene:
+            scenes_by_size[size] = scene
+    return scenes_by_size
+
+
+def load(scene: Scene) -> str:
+    """Name a size's load. Large messages may get a lower one than small ones."""
+    return f"{scene.rate:,.0f}/s" if scene.rate else words.concurrency(scene)
+
+
+def scenes_by_title(sizes: Sweeps, metric: str) -> dict[str, Scene]:
+    """Like `scenes`, by a row's title, which has the size and its load."""
+    rows = {}
+    for size, scene in scenes(sizes, metric).items():
+        separator = " at" if scene.rate else ","
+        rows[f"{size_name(size)}{separator} {load(scene)}"] = scene
+    return rows
+
+
+def sections(sizes: Sweeps, is_ready: IsReady = always_ready) -> list[Section]:
+    """Tabulate each metric with a row for each size, so that a trend reads downwards."""
+    sweep = sizes[min(sizes)]
+    tables = []
+    for metric in (st.THROUGHPUT, st.P50, st.SERVER_CPU):
+        if rows := scenes_by_title(sizes, metric):
+            remark = _sustained_p99s(sizes) if metric == st.P50 else ""
+            tables.append(
+                summary_tables.by_load(sweep, variants(sizes), rows, metric, is_ready, remark)
+            )
+    return summary_tables.finished(tables, sweep)
+
+
+def _sustained_p99s(sizes: Sweeps) -> str:
+    """State the p99 of each size's sustained load; empty if there was none."""
+    figures_by_variant = defaultdict[str, list[str]](list)
+    for size, scene in scenes(sizes, st.P50).items():
+        for costs in scene.costs:
+            if costs.unbroken:
+                p99 = words.duration(costs.unbroken.p99_us)
+                figures_by_variant[costs.variant].append(f"{p99} at {size_name(size)}")
+    sentences = []
+    for variant, figures in figures_by_variant.items():
+        sentences.append(f"Sustained p99 with {words.way(variant)}: {words.listed(figures)}.")
+    return " ".join(sentences)

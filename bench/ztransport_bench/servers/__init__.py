@@ -1,0 +1,1 @@
+"""The programs that run the measured code."""

@@ -1,0 +1,1 @@
+"""Turns a record's windows into figures with intervals."""

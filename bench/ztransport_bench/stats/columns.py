@@ -1,0 +1,156 @@
+"""A benchmark run as a table: one row per measurement window, one numpy array per field."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from itertools import compress
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from ztransport_bench.record import Record, Run, histograms, open_run
+from ztransport_bench.stats import staircase_steps, tails
+from ztransport_bench.stats import statistics as st
+from ztransport_bench.stats.statistics import Scene, Summary
+from ztransport_bench.stats.sweep import main_sweep
+
+__all__ = ["Runs", "load"]
+
+Column = npt.NDArray[Any]
+NAMES = ("block", "order", "generation", "variant", "workload", "load", "valid")
+NUMBERS = ("rate_asked", "count", "sent", "seconds", "steal_share", "generator_busy_share")
+SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p999": 0.999}
+_RESULT_KEYS = {
+    "workload": "workload",
+    "load": "load",
+    "rate_asked": "offered_rate",
+    "variant": "variant",
+}
+"""The columns whose values all windows of one result share, with their names in a result."""
+
+
+class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
+    """A run's windows as numpy columns of equal length, by column name.
+
+    `block`, `round`, `order`, `generation`, `variant`, `workload`, `load`, `valid`, `counts`
+    (whether the summary uses the window), `rate_asked`, `in_flight`, `count`, `sent`, `rejected`,
+    `bytes`, `seconds`, `throughput` (messages/s), `cores`, `cpu_us` and `cpu_us_<role>` (per
+    message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`,
+    `unbroken` (whether it is the sustained load that ends a run), `staircase` (whether it is a step
+    of the search for capacity). A number that is not known, as a percentile of too few samples, is
+    NaN. `run.windows` has the windows as they are stored.
+    """
+
+    def __init__(self, run: Run, summary: Summary, columns: Mapping[str, Column] | None) -> None:
+        """Wrap columns; None computes them. To read a stored run, use `load`."""
+        super().__init__(_compute_columns(run, summary) if columns is None else columns)
+        self.run = run
+        self._summary = summary
+        self._whole: Mapping[str, Column] = dict(self)
+        self._conditions: list[tuple[str, object]] = []
+        """The arguments of the calls of `where` that have selected these rows from `_whole`."""
+
+    def __repr__(self) -> str:
+        return f"<Runs of {self.run.path}: {self.rows} windows, {len(self)} columns>"
+
+    @property
+    def rows(self) -> int:
+        """The number of rows, one for each measurement window."""
+        return len(self["block"])
+
+    @property
+    def rate(self) -> float | None:
+        """The offered rate at which the answer compares costs: your `--rate`, if you gave one."""
+        stated = main_sweep(self._summary).stated
+        return stated.rate if stated else None
+
+    @property
+    def p99_ms(self) -> float | None:
+        """The run's latency budget, `--p99`, in milliseconds."""
+        budget_s: float | None = self.run.manifest.get("p99_budget_s")
+        return None if budget_s is None else 1e3 * budget_s
+
+    def where(self, **equal: object) -> Runs:
+        """Select the rows with the given column values: `where(variant="tls", counts=True)`."""
+        kept = _matches(self, list(equal.items()))
+        part = Runs(self.run, self._summary, {name: column[kept] for name, column in self.items()})
+        part._whole = self._whole
+        part._conditions = [*self._conditions, *equal.items()]
+        return part
+
+    def _selected_summary(self) -> Summary:
+        """Summarise the selected windows, with those of the results that they are compared with."""
+        within = [(name, wanted) for name, wanted in self._conditions if name not in _RESULT_KEYS]
+        if not within:
+            return self._summary
+        windows = compress(_windows_of(self.run), _matches(self._whole, within))
+        return st.summarise(replace(self.run, windows=list(windows)))
+
+    def _has_result(self, result: Mapping[str, object]) -> bool:
+        """Whether a selected window belongs to a row of `results`. A closed loop has no rate."""
+        keys = ((name, result[key]) for name, key in _RESULT_KEYS.items())
+        return bool(_matches(self, [(name, key) for name, key in keys if key is not None]).any())
+
+    def summary(self) -> Summary:
+        """The whole run's statistics, with confidence intervals and significance verdicts."""
+        return self._summary
+
+
+def load(path: Path | str) -> Runs:
+    """Load a stored benchmark run as a table of numpy columns. Raises BenchError."""
+    run = open_run(Path(path))
+    return Runs(run, st.summarise(run), None)
+
+
+def _matches(columns: Mapping[str, Column], conditions: list[tuple[str, object]]) -> Column:
+    """Mark the rows that have all of these values."""
+    kept = np.ones(len(columns["block"]), dtype=bool)
+    for name, wanted in conditions:
+        kept &= columns[name] == wanted
+    return kept
+
+
+def _windows_of(run: Run) -> list[Record]:
+    """List the windows that get a row."""
+    steps = [window for window in run.windows if staircase_steps.is_step(window)]
+    sustained_loads = [window for window in run.windows if tails.is_sustained_load(window)]
+    return [*st.measured(run), *steps, *sustained_loads]
+
+
+def _compute_columns(run: Run, summary: Summary) -> dict[str, Column]:
+    scenes = {(scene.workload, scene.load, scene.rate): scene for scene in summary.scenes}
+    rows = [_build_row(window, scenes.get(st.scene_key(window))) for window in _windows_of(run)]
+    names = list(rows[0]) if rows else NAMES
+    columns = {}
+    for name in names:
+        columns[name] = np.array([row[name] for row in rows])
+    return columns
+
+
+def _build_row(window: Record, scene: Scene | None) -> dict[str, object]:
+    row: dict[str, object] = {name: window[name] for name in NAMES}
+    row["round"] = window.get("round", 0)
+    row["counts"] = scene is not None and scene.counts(window)
+    for name in NUMBERS:
+        row[name] = _float_or_nan(window[name])
+    for name in ("in_flight", "rejected", "bytes"):
+        row[name] = _float_or_nan(window.get(name))
+    row["throughput"] = window["count"] / window["seconds"] if window["seconds"] else np.nan
+    row["cores"] = st.cores(window)
+    row["cpu_us"] = _float_or_nan(st.value(window, st.CPU))
+    for role in st.ROLES:
+        row[f"cpu_us_{role}"] = _float_or_nan(window["cpu_us"].get(role))
+    for kind in histograms.KINDS:
+        histogram = histograms.decoded(window, kind)
+        for name, share in SHARES.items():
+            row[f"{kind}_{name}_us"] = _float_or_nan(histograms.percentile_us(histogram, share))
+    row["unbroken"] = tails.is_sustained_load(window)
+    row["staircase"] = staircase_steps.is_step(window)
+    return row
+
+
+def _float_or_nan(value: float | None) -> float:
+    return np.nan if value is None else float(value)

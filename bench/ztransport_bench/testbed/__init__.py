@@ -1,0 +1,1 @@
+"""Starts, verifies and stops each variant's processes."""

@@ -1,0 +1,1 @@
+"""Decides which variant to use, and whether a check passes."""
