@@ -127,8 +127,11 @@ def test_a_handler_defers_replies_and_forwards_in_its_own_thread(site, switches)
     onward = front.connect(back.address)
     front.handle("late", lambda message: message.forward(onward))
     back.handle("late", lambda message: message.defer().send(b"done"))
+    front.handle("never", lambda message: message.defer().fault(404, "no job"))
     switches.clear()
     assert site.peer.request("late", b"") == b"done"
+    with pytest.raises(zt.Rejected, match="404: no job"):
+        site.peer.request("never", b"")
     assert switches == []
 
 

@@ -71,7 +71,10 @@ class Reply(Handle[awaited.Reply]):
 
             reply.fault(404, "no more jobs")
         """
-        self._loop.do(self._inner.fault, reason, text)
+        inner = self._inner
+        is_native = type(inner) is awaited.Reply  # Tracing has a class of its own.
+        if not is_native or inner._engine.fault(inner, reason, text) is NotImplemented:
+            self._loop.do(inner.fault, reason, text)
 
 
 class Message(Handle[awaited.Message]):

@@ -101,11 +101,7 @@ impl Reply {
     ///     reply.fault(404, "no more jobs")
     #[pyo3(signature = (reason, text = ""))]
     fn fault(&self, reason: &Bound<'_, PyAny>, text: &str) -> PyResult<()> {
-        let chosen = faults::chosen_fault(reason, text)?;
-        if !self.claim(reason.py())? {
-            return Ok(());
-        }
-        fault(reason.py(), self.peer_handle.get(), self.request, &chosen)
+        self.send_fault(reason.py(), &faults::chosen_fault(reason, text)?)
     }
 
     #[getter]
@@ -121,6 +117,13 @@ impl Reply {
             request,
             state,
         }
+    }
+
+    pub(crate) fn send_fault(&self, py: Python<'_>, chosen: &Fault) -> PyResult<()> {
+        if !self.claim(py)? {
+            return Ok(());
+        }
+        fault(py, self.peer_handle.get(), self.request, chosen)
     }
 
     /// Takes the right to reply, and returns `false` if the handler's failure has taken it. A thread
