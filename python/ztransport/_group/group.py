@@ -348,7 +348,8 @@ class Group:
         """
         pool = self._pool
         key = key if key is None or type(key) is bytes else key_bytes(key)
-        replica = None if pool.is_closing or pool.cancelled else pool.balancer.pick(pool.now(), key)
+        now = pool.now() if pool.balancer.ejected else 0.0  # Only an ejection depends on the time.
+        replica = None if pool.is_closing or pool.cancelled else pool.balancer.pick(now, key)
         try:
             if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
                 check_seconds("timeout", timeout)
