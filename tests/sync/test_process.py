@@ -137,6 +137,7 @@ def test_a_call_that_is_interrupted_as_it_wakes_the_loop_is_cancelled(run):
                 stream.send_parts([b"kept"])
             stream.finish()
             print(stream.receive_parts()[0].decode())
+            stream.acknowledge(1)
     """
     assert run(program) == "kept\n"
 
