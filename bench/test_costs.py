@@ -28,7 +28,7 @@ def test_cost(ztransport_cost: Cost) -> None:
 
 def test_the_record_is_complete(ztransport_measurement: Measurement) -> None:
     """The run finished, and every line of its record can be read."""
-    found = record.open_run(ztransport_measurement.run.path)
+    found = record.open_run(ztransport_measurement.result.run.path)
     assert found.manifest["complete"]
     assert found.cut is None
 
@@ -36,5 +36,5 @@ def test_the_record_is_complete(ztransport_measurement: Measurement) -> None:
 def test_the_html_page_contains_the_summary_sentences(ztransport_measurement: Measurement) -> None:
     """The HTML page has the recommendation that the terminal shows."""
     assert ztransport_measurement.fault is None
-    sentence = answer.of(ztransport_measurement.summary).recommendation
+    sentence = answer.of(ztransport_measurement.result).recommendation
     assert sentence in html.unescape(ztransport_measurement.page.read_text(encoding="utf-8"))

@@ -10,14 +10,14 @@ from ztransport_bench.report.text import cpu_costs, recommendation_text
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import EVERY_HOP, FIRST_HOP, Sweep
-from ztransport_bench.verdict.decision import Decision
+from ztransport_bench.verdict.judged import Judged
 
 _OPENINGS = {"": "", EVERY_HOP: "on every hop, ", FIRST_HOP: "on the first hop only, "}
 
 
-def advice(summary: Summary, decision: Decision) -> str:
+def advice(summary: Summary, judged: Judged) -> str:
     """List the summary's verdicts, each in bold and followed by its evidence."""
-    parts = recommendation_text.advice_of(summary, decision)
+    parts = recommendation_text.advice_of(summary, judged)
     bullets = []
     for sentences in (parts.main, parts.first_hop):
         if sentences:
@@ -26,11 +26,11 @@ def advice(summary: Summary, decision: Decision) -> str:
     return "\n".join(bullets)
 
 
-def verdict(decision: Decision) -> str:
+def verdict(judged: Judged) -> str:
     """Name the variants to use, in bold."""
-    if not decision.recommended:
+    if not judged.recommended:
         return "**No encrypted variant is shown to carry the load.**"
-    return f"**{recommendation_text.verdict(decision)}**"
+    return f"**{recommendation_text.verdict(judged)}**"
 
 
 def added_cpu(sweep: Sweep) -> str:

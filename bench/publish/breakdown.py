@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ztransport_bench.report.format import words
 from ztransport_bench.report.tables import added_costs
+from ztransport_bench.stats import scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import sweep_of
@@ -34,7 +34,7 @@ def sentences(summary: Summary) -> str:
     stated, batched = scenes(summary)
     return (
         f"At {stated.rate:,.0f}/s, nginx adds {_added(stated, HOP)} of CPU time without any TLS, "
-        f"and {_added(stated, PROXIED)} with it. With {words.concurrency(batched)} on one "
+        f"and {_added(stated, PROXIED)} with it. With {scene_names.concurrency(batched)} on one "
         f"connection and one hop, TLS in the process adds {_added(batched, st.TLS)} to a request."
     )
 

@@ -8,9 +8,10 @@ from publish import results
 from ztransport_bench.report.format import cells, markdown, words
 from ztransport_bench.report.tables import workload_tables
 from ztransport_bench.report.text import size_tables
+from ztransport_bench.result import Result
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.size_groups import Sweeps
-from ztransport_bench.stats.statistics import Scene, Summary
+from ztransport_bench.stats.statistics import Scene
 
 METRICS = {st.THROUGHPUT: "Requests a second", st.SERVER_CPU: "Server CPU time of a request"}
 
@@ -20,8 +21,9 @@ def scenes(sizes: Sweeps) -> list[Scene]:
     return [scene for metric in METRICS for scene in size_tables.scenes(sizes, metric).values()]
 
 
-def paragraphs(summary: Summary, sizes: Sweeps) -> list[str]:
+def paragraphs(result: Result) -> list[str]:
     """Return the advice by range of sizes, the tables, and their caption."""
+    sizes = result.size_sweeps
     sweep = sizes[min(sizes)]
     variants = size_tables.variants(sizes)
     headers = [results.heading(sweep, variant) for variant in variants]
@@ -37,7 +39,7 @@ def paragraphs(summary: Summary, sizes: Sweeps) -> list[str]:
         tables.append(markdown.table_with_text_columns([title, *headers], rows, text_columns=(0,)))
     remarks = [cells.legend(all_cells, sweep.baseline), *_generator_limits(sizes)]
     remarks += results.doubts([costs for scene in scenes(sizes) for costs in scene.costs])
-    return [size_tables.advice(summary), *tables, " ".join(remarks).strip()]
+    return [size_tables.advice(result), *tables, " ".join(remarks).strip()]
 
 
 def _generator_limits(sizes: Sweeps) -> Iterator[str]:

@@ -16,19 +16,18 @@ from ztransport_bench.report import answer
 from ztransport_bench.report.format import words
 from ztransport_bench.report.format.markdown import quantities
 from ztransport_bench.report.text import other_workloads, recommendation_text
+from ztransport_bench.result import Result
 from ztransport_bench.stats.intervals import Estimate
-from ztransport_bench.stats.statistics import Summary
-from ztransport_bench.verdict.decision import decide
 
 
-def costs(summary: Summary, others: Sequence[second_processor.OtherRun]) -> list[str]:
+def costs(result: Result, others: Sequence[second_processor.OtherRun]) -> list[str]:
     """Return the paragraphs on a default run: its advice, its table, and how far to trust them."""
-    decision = decide(summary)
+    summary = result.summary
     table, caption = results.main_table(summary, with_changes=False)
-    printed = answer.of(summary)
+    printed = answer.of(result)
     remarks = [
-        *recommendation_text.advice_of(summary, decision).remarks,
-        *other_workloads.sentences(summary, decision),
+        *recommendation_text.advice_of(summary, result.main).remarks,
+        *other_workloads.sentences(summary, result.main),
     ]
     conditions = [
         "**How far to trust it.**",
@@ -40,7 +39,7 @@ def costs(summary: Summary, others: Sequence[second_processor.OtherRun]) -> list
     if others:
         conditions.append(second_processor.advice(summary, others))
     return [
-        answers.advice(summary, decision),
+        answers.advice(summary, result.main),
         " ".join(remarks),
         table,
         f"{caption} In the advice, ± is a 95 % interval.",

@@ -10,7 +10,8 @@ from ztransport_bench.report.format import cells, markdown, words
 from ztransport_bench.report.tables import added_costs, summary_tables, workload_tables
 from ztransport_bench.report.tables.summary_tables import Column
 from ztransport_bench.report.text import capacity_text, conditions, core_notes, recommendation_text
-from ztransport_bench.stats import coverage
+from ztransport_bench.result import Result
+from ztransport_bench.stats import coverage, scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import (
@@ -24,7 +25,6 @@ from ztransport_bench.stats.sweep import (
     sweep_of,
 )
 from ztransport_bench.stats.terms import OVERLOADED, SATURATED
-from ztransport_bench.verdict.decision import decide
 
 QUESTIONS = {
     "handler": (CLUSTER_JSON, "request"),
@@ -84,7 +84,7 @@ def _row_title(sweep: Sweep, variant: str) -> str:
 
 def _column_title(column: Column) -> str:
     if column.metric == st.THROUGHPUT:
-        return f"Requests/s,<br>{words.concurrency(column.scene) or 'at full load'}"
+        return f"Requests/s,<br>{scene_names.concurrency(column.scene) or 'at full load'}"
     return _TITLES.get(column.metric, "Server CPU").replace(" ", "<br>")
 
 
@@ -101,11 +101,11 @@ def deep(summary: Summary) -> Scene | None:
     return sweep_of(summary, CLUSTER_DEEP).closed
 
 
-def headline(summary: Summary) -> list[str]:
+def headline(result: Result) -> list[str]:
     """Return the paragraphs for the main workload: the advice, the table and its caption."""
-    table, caption = main_table(summary, with_changes=True)
-    remarks = [caption, *_caveats(main_sweep(summary))]
-    return [answers.advice(summary, decide(summary)), table, " ".join(remarks)]
+    table, caption = main_table(result.summary, with_changes=True)
+    remarks = [caption, *_caveats(result.sweep)]
+    return [answers.advice(result.summary, result.main), table, " ".join(remarks)]
 
 
 def question(sweep: Sweep, unit: str) -> list[str]:
@@ -173,14 +173,13 @@ def doubts(rows: Sequence[st.Costs]) -> Iterator[str]:
         yield f"**{lost:,} failed or got no reply.**"
 
 
-def ladder(summary: Summary) -> list[str]:
+def ladder(result: Result) -> list[str]:
     """Return the paragraphs for a run of several rates: its answer, and each variant's capacity."""
-    decision = decide(summary)
-    headers, rows = capacity_text.table(decision)
+    headers, rows = capacity_text.table(result.main)
     titles = [words.capitalised(header) for header in headers]
     table = markdown.table_with_text_columns(titles, rows, text_columns=(0, 3))
-    remark = capacity_text.remark(decision._evidence.sweep)
-    return [recommendation_text.text(summary, decision), table, remark]
+    remark = capacity_text.remark(result.main.evidence.sweep)
+    return [recommendation_text.text(result.summary, result.main), table, remark]
 
 
 def origin(summary: Summary) -> str:
@@ -236,7 +235,7 @@ def at_load(title: str, scene: Scene) -> str:
     """Append a scene's offered rate, or its concurrency, to a title."""
     if scene.rate:
         return f"{title} at {scene.rate:,.0f}/s"
-    return words.with_concurrency(title, scene)
+    return scene_names.with_concurrency(title, scene)
 
 
 def _change_cell(scene: Scene, variant: str, metric: str) -> str:

@@ -32,6 +32,7 @@ from ztransport_bench import record as records
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.record import open_run
 from ztransport_bench.report.text import comparison_sentences, conditions
+from ztransport_bench.result import Result, evaluate
 from ztransport_bench.stats import size_groups, statistics
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import (
@@ -56,7 +57,6 @@ __all__ = [
     "section",
     "sections",
     "speeds",
-    "summary_of",
 ]
 
 README = Path("README.md")
@@ -87,21 +87,16 @@ _PARTS = {
 """The sections that a partial record of the contenders can replace, and the workloads of each."""
 
 
-def summary_of(record: Path) -> Summary:
-    """Load and summarise a run's record. Raises BenchError if it cannot be read."""
-    return statistics.summarise(open_run(record))
-
-
-def section(record: Path, summary: Summary) -> str:
+def section(record: Path, result: Result) -> str:
     """Build the results page's section for the main workload, with its marker comments."""
     chart = f"![{COSTS_TITLE}]({COSTS_CHART.name})"
-    return _paragraphs("headline", record, [*results.headline(summary), chart])
+    return _paragraphs("headline", record, [*results.headline(result), chart])
 
 
-def costs(record: Path, summary: Summary, others: Sequence[second_processor.OtherRun] = ()) -> str:
+def costs(record: Path, result: Result, others: Sequence[second_processor.OtherRun] = ()) -> str:
     """Build the README's chart link, advice and table, between their marker comments."""
     chart = f"![{_LEAD_TITLE}]({_LEAD_CHART})"
-    return _paragraphs("costs", record, [chart, *readme.costs(summary, others)])
+    return _paragraphs("costs", record, [chart, *readme.costs(result, others)])
 
 
 def grpc(record: Path, summary: Summary) -> str:
@@ -212,7 +207,7 @@ def sections(record: Path) -> list[tuple[Path, str]]:
     """
     if record.suffix != ".json":
         record = _leading_record(record)
-        return _sections_of_run(record, summary_of(record))
+        return _sections_of_run(record, evaluate(open_run(record)))
     try:
         return _sections_of_comparison(record, records.read(record))
     except (OSError, ValueError) as error:
@@ -301,10 +296,11 @@ def _missed(finding: Mapping[str, str]) -> str:
     return f"{finding['what']} was {finding['measured']}, but must be {finding['bound']}"
 
 
-def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
+def _sections_of_run(record: Path, result: Result) -> list[tuple[Path, str]]:
+    summary = result.summary
     publishable.check_run(record, summary, _shown(summary))
-    if sizes := size_groups.sweeps_by_size(summary):
-        advice, *rest = curve.paragraphs(summary, sizes)
+    if result.sizes:
+        advice, *rest = curve.paragraphs(result)
         parts = [advice, f"![{_SIZES_TITLE}]({_SIZES_CHART.name})", *rest, _own_origin(summary)]
         return [(PAGE, _paragraphs("sizes", record, parts))]
     if breakdown.is_breakdown(summary):
@@ -315,20 +311,21 @@ def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
 
         images = [f"![{title}]({path.name})" for path, title in LADDER_CHARTS.items()]
         marks = f"{MARKS} {STEPS}" if summary._steps else MARKS
-        parts = [*results.ladder(summary), " ".join(images), marks, _own_origin(summary)]
+        parts = [*results.ladder(result), " ".join(images), marks, _own_origin(summary)]
         return [(PAGE, _paragraphs("ladder", record, parts))]
     if _is_only_grpc(summary):
         return [(PAGE, grpc(record, summary))] if grpc_scene(summary) else []
-    return _sections_of_default_run(record, summary)
+    return _sections_of_default_run(record, result)
 
 
-def _sections_of_default_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
+def _sections_of_default_run(record: Path, result: Result) -> list[tuple[Path, str]]:
+    summary = result.summary
     publishable.check_quiet(record, summary)
     others = second_processor.other_runs(record)
     hint = f"`ztransport bench report {shlex.quote(str(record))} --verbose` prints every table."
     origin = [results.surroundings(summary), f"{results.origin(summary)} {hint}"]
     texts = [
-        section(record, summary),
+        section(record, result),
         _paragraphs("origin", record, origin),
         _paragraphs("processors", record, second_processor.paragraphs(summary, others)),
     ]
@@ -337,7 +334,7 @@ def _sections_of_default_run(record: Path, summary: Summary) -> list[tuple[Path,
     for name, (workload, unit) in results.QUESTIONS.items():
         paragraphs = results.question(_published_sweep(summary, workload), unit)
         texts.append(_paragraphs(name, record, paragraphs))
-    return [(README, costs(record, summary, others)), *((PAGE, text) for text in texts)]
+    return [(README, costs(record, result, others)), *((PAGE, text) for text in texts)]
 
 
 def _published_sweep(summary: Summary, workload: str) -> Sweep:
@@ -452,10 +449,10 @@ def _publish_comparison(record: Path) -> None:
 
 
 def _publish_run(record: Path) -> None:
-    summary = summary_of(record)
+    result = evaluate(open_run(record))
     # Both may refuse the run, so nothing is written before both are built.
-    texts = _sections_of_run(record, summary)
-    charts = dict(_charts_of_run(summary))
+    texts = _sections_of_run(record, result)
+    charts = dict(_charts_of_run(result.summary))
     for page, written in texts:
         _write(page, written)
     for path, chart in charts.items():

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from matplotlib.figure import Figure as Figure
 
+    from ztransport_bench.columns import Runs as Runs
     from ztransport_bench.report.answer import Answer as Answer
-    from ztransport_bench.stats.columns import Runs as Runs
 else:
-    _MODULES = {"Runs": "stats.columns", "Answer": "report.answer", "Figure": "report.charts.plots"}
+    _MODULES = {"Runs": "columns", "Answer": "report.answer", "Figure": "report.charts.plots"}
 
     def __getattr__(name):
         if name not in _MODULES:

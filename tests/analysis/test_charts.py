@@ -14,7 +14,7 @@ from ztransport_bench import charts, load
 from ztransport_bench.record import RunDirectory
 from ztransport_bench.report.charts import drawings, lead_chart
 from ztransport_bench.report.page import render
-from ztransport_bench.stats import statistics
+from ztransport_bench.result import evaluate
 
 pytestmark = pytest.mark.slow
 COSTS = {"plain": 4.0, "tls": 5.0}
@@ -30,7 +30,7 @@ def test_the_figures_are_those_of_the_page_even_if_captions_repeat(tmp_path):
         RunDirectory.resume(path).append(sustained)
     runs = load(path)
     runs.run.manifest["scenario"]["grpc"] = [WORKLOADS[1]]
-    labels = re.findall('<svg role="img" aria-label="(.*?)"', render(runs.run, runs.summary()))
+    labels = re.findall('<svg role="img" aria-label="(.*?)"', render(runs._result))
     assert "CPU time of a call" in labels
     assert [caption.removesuffix(" (2)") for caption in charts(runs)] == [
         *map(html.unescape, labels)
@@ -39,10 +39,10 @@ def test_the_figures_are_those_of_the_page_even_if_captions_repeat(tmp_path):
 
 def test_a_users_style_neither_reaches_the_charts_nor_changes(tmp_path):
     runs = load(swept(tmp_path / "run", COSTS, rates=[20_000]))
-    usual = render(runs.run, runs.summary())
+    usual = render(runs._result)
     with mpl.style.context(THEME):
         settings = dict.copy(mpl.rcParams)
-        assert render(runs.run, runs.summary()) == usual
+        assert render(runs._result) == usual
         figure = charts(runs)["Throughput"]
         assert dict.copy(mpl.rcParams) == settings
         figure.set_size_inches(8, 4)
@@ -118,7 +118,7 @@ def test_only_a_cluster_that_compares_variants_at_one_rate_has_the_leading_chart
 
 def test_the_leading_chart_comes_before_the_released_ones_and_is_transparent():
     run = run_of()
-    figures = drawings.by_caption(run, statistics.summarise(run))
+    figures = drawings.by_caption(evaluate(run))
     assert [*figures][:3] == [lead_chart.CAPTION, "Cost at the stated rate", "Throughput"]
     assert figures[lead_chart.CAPTION].get_facecolor()[3] == 0
 
@@ -128,7 +128,7 @@ def test_a_certain_cost_has_no_label_that_reaches_zero():
     for one in run.windows:
         if one["variant"] == MESH and one["rate_asked"]:
             one["cpu_us"]["broker"] = (110, 120, 160, 160, 800, 850)[one["block"]]
-    figures = drawings.by_caption(run, statistics.summarise(run)).values()
+    figures = drawings.by_caption(evaluate(run)).values()
     labels = [text.get_text() for figure in figures for text in figure.findobj(Text)]
     assert any(re.fullmatch(r"\+[\d.]+ to \+[\d,]+", label) for label in labels)
     for value, reach in re.findall(r"\+([1-9][\d.]*) ±([\d.]+)", " ".join(labels)):

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.bench_results import compared
 from tests.support.bench_runs import manifest, window
 from ztransport_bench.record import Run
-from ztransport_bench.report import compare, page
+from ztransport_bench.report import page
 
 SMALL = {"size": 128}
 
@@ -38,8 +39,8 @@ def run_of(*sizes, seed=0, **facts):
     return Run(Path("made"), made, windows)
 
 
-def compared(before, after, metric="cpu", threshold=10):
-    return compare.of(run_of(*before), run_of(*after, seed=1), threshold, [metric])
+def sizes_compared(before, after, metric="cpu", threshold=10):
+    return compared(run_of(*before), run_of(*after, seed=1), threshold, [metric])
 
 
 def regressions(found):
@@ -60,7 +61,7 @@ def regressions(found):
 )
 def test_a_size_at_another_rate_is_judged_by_its_closed_loop(metric, change, judged, others):
     large = {"size": 4_096}
-    found = compared([*others, large], [*others, large | change | {"rate": 100}], metric, 300)
+    found = sizes_compared([*others, large], [*others, large | change | {"rate": 100}], metric, 300)
     assert regressions(found) == ([("4096 B, closed loop", judged)] if judged else [])
     assert not found.faults
     assert "The rates differ for 4 KiB (400/s in A, 100/s in B)" in found.verdict
@@ -76,14 +77,14 @@ def test_a_noisy_reference_hides_no_rise_that_drift_cannot_explain(cpu_us, count
             own = {"load": "closed", "costs": {"broker": 1e5 ** (block % 2)}}
             one = window("reference", block, workload="custom-4096", **own)
             run.windows.append(one | {"generation": block})
-    assert len(compare.of(*runs, 10, ["cpu"]).regressions) == count
+    assert len(compared(*runs, 10, ["cpu"]).regressions) == count
 
 
 @pytest.mark.parametrize(("file", "grown"), [("order.json", 9_000), (None, 1_010)])
 def test_an_edited_payload_file_is_compared_with_its_earlier_self(file, grown):
     before = [SMALL, {"size": 1_000, "file": file}]
     after = [SMALL, {"size": grown, "file": "order.json", "cpu_us": 200}]
-    found = compared(before, after)
+    found = sizes_compared(before, after)
     assert regressions(found) == [
         (f"1000 B at 400 messages/s / {grown} B at 400 messages/s", "cpu")
     ]
@@ -93,11 +94,13 @@ def test_an_edited_payload_file_is_compared_with_its_earlier_self(file, grown):
 def test_a_files_name_outranks_its_length():
     before = [{"size": 100, "file": "a"}, {"size": 200, "file": "b", "cpu_us": 300}]
     after = [{"size": 200, "file": "a"}, {"size": 100, "file": "b", "cpu_us": 300}]
-    assert not compared(before, after).regressions
+    assert not sizes_compared(before, after).regressions
 
 
 def test_a_size_that_one_run_lacks_is_named_and_prevents_a_pass():
-    found = compared([SMALL, {"size": 900, "file": "a"}], [SMALL, {"size": 1_024, "file": "b"}])
+    found = sizes_compared(
+        [SMALL, {"size": 900, "file": "a"}], [SMALL, {"size": 1_024, "file": "b"}]
+    )
     assert (found.regressions, found.faults) == ([], [])
     assert found.result == "inconclusive"
     assert "Not judged: a (900 B), which only A has. Not judged: b (1 KiB), which" in found.verdict
@@ -119,13 +122,13 @@ PROXY = OWN | {"variant": "proxy-tls:nginx", "is_users": False}
     ],
 )
 def test_only_a_new_crash_fails(before, after, fails):
-    found = compare.of(run_of(SMALL, crashes=before), run_of(SMALL, seed=1, crashes=after))
+    found = compared(run_of(SMALL, crashes=before), run_of(SMALL, seed=1, crashes=after))
     assert found.faults == ["TLS in the process crashed"] * fails
 
 
 @pytest.mark.slow
 def test_the_page_draws_all_sizes_of_both_runs(tmp_path):
-    found = compared([SMALL, {"size": 4_096}], [SMALL, {"size": 4_096, "cpu_us": 900}])
+    found = sizes_compared([SMALL, {"size": 4_096}], [SMALL, {"size": 4_096, "cpu_us": 900}])
     text = page.build_comparison(tmp_path / "both.html", found).read_text()
     assert text.count("<svg") == 6
     assert "Server CPU time per message against size, B" in text

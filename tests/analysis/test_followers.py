@@ -5,11 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.bench_results import compared, result_of
 from tests.support.bench_runs import manifest, window
 from ztransport_bench.cli import main
 from ztransport_bench.record import Run, RunDirectory
-from ztransport_bench.report import answer, compare, export, page
+from ztransport_bench.report import answer, export, page
 from ztransport_bench.report.text.follower_notes import legend
+from ztransport_bench.result import Result, evaluate
 from ztransport_bench.stats import statistics
 from ztransport_bench.stats.sweep import main_sweep
 
@@ -39,19 +41,19 @@ def run_of(brokers=3, between_s=(0, 0, 0), **followers):
 
 
 def text_of(run):
-    return " ".join(str(answer.of(statistics.summarise(run))).split())
+    return " ".join(str(answer.of(evaluate(run))).split())
 
 
 def test_the_result_shows_the_followers_part_and_that_all_brokers_share_a_host():
     run = run_of()
     summary, text = statistics.summarise(run), text_of(run)
-    row = export.rows(summary)[0]
+    row = export.rows(result_of(summary))[0]
     assert row["server_cpu_us_per_message"] == pytest.approx(400)
     assert row["followers_us_per_message"] == pytest.approx(200)
     for part in ("All 3 brokers share a host", "Brokers 1 and 2 use 50 %", "A mesh has 5 proxies"):
         assert part in text
     assert not {"behind:", "counted.", "Background"} & {*text.split()}
-    assert ">3 brokers</text>" in page.render(run, summary)
+    assert ">3 brokers</text>" in page.render(Result(run, summary))
 
 
 @pytest.mark.parametrize(
@@ -68,7 +70,7 @@ def test_only_the_built_in_brokers_are_known_to_be_followers(brokers, has_servic
 
 def test_a_single_broker_has_no_followers_in_its_result():
     assert "ollower" not in text_of(run_of(1))
-    assert export.rows(statistics.summarise(run_of(1)))[0]["followers_us_per_message"] is None
+    assert export.rows(evaluate(run_of(1)))[0]["followers_us_per_message"] is None
 
 
 @pytest.mark.parametrize(
@@ -85,7 +87,7 @@ def test_work_of_followers_that_the_figures_lack_is_named(facts, warning):
 
 
 def test_compare_shows_different_numbers_of_brokers_side_by_side_and_judges_nothing(tmp_path):
-    found = compare.of(run_of(1), run_of(3), 5, ["cpu"])
+    found = compared(run_of(1), run_of(3), 5, ["cpu"])
     assert (found.regressions, found.faults, len(found.tables)) == ([], [], 2)
     assert "because A has 1 broker and B has 3" in found.verdict
     for brokers in (1, 3):

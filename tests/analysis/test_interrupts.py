@@ -8,7 +8,7 @@ import pytest
 from tests.support.bench_choices import run_of
 from ztransport_bench.host import cpu, environment, interrupts
 from ztransport_bench.report import answer
-from ztransport_bench.stats import statistics
+from ztransport_bench.result import evaluate
 
 WINDOW_S = 0.023
 HIDDEN_SHARE = 0.3
@@ -65,5 +65,5 @@ def test_interrupts_are_not_the_load_of_other_programs(monkeypatch, tmp_path, ot
 def test_the_result_says_that_cpu_time_leaves_out_interrupts(is_hidden):
     run = run_of()
     run.manifest["environment"]["machine"] = {"hides_interrupt_time": is_hidden}
-    text = str(answer.of(statistics.summarise(run)))
+    text = str(answer.of(evaluate(run)))
     assert ("CPU time leaves out interrupts" in text) == is_hidden

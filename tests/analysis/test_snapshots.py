@@ -7,9 +7,11 @@ import pytest
 
 from tests.support import bench_budgets as budgets
 from tests.support import bench_choices as choices
+from tests.support.bench_results import result_of
 from tests.support.tree import ROOT
-from ztransport_bench import load
-from ztransport_bench.report import before_after, check_line
+from ztransport_bench.record import open_run
+from ztransport_bench.report import answer, check_line
+from ztransport_bench.result import evaluate
 from ztransport_bench.stats import statistics
 
 STORED = ROOT / "tests/compat"
@@ -24,9 +26,8 @@ CRASH = {
 TARGETS = [{"name": "plain"}, {"name": "tls"}]
 
 
-def said(summary, pair=None):
-    _, line = check_line.line_of(summary, pair)
-    return f"{before_after.answer_with(pair, summary)}\n{line}"
+def said(result):
+    return f"{answer.of(result)}\n{check_line.of(result)}"
 
 
 def gate(*loads, rates=budgets.ONE_RATE, facts=None, **options):
@@ -80,11 +81,9 @@ SYNTHETIC = {
 
 @pytest.mark.parametrize("path", RECORDS, ids=lambda path: f"{path.parent.name}/{path.name}")
 def test_a_stored_record_says(path, snapshot):
-    runs = load(path)
-    summary = runs.summary()
-    assert said(summary, before_after.result_of(runs.run, summary)) == snapshot
+    assert said(evaluate(open_run(path))) == snapshot
 
 
 @pytest.mark.parametrize("name", SYNTHETIC)
 def test_a_synthetic_run_says(name, snapshot):
-    assert said(SYNTHETIC[name]()) == snapshot
+    assert said(result_of(SYNTHETIC[name]())) == snapshot

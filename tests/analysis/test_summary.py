@@ -5,12 +5,14 @@ import re
 import pytest
 
 from tests.support.bench_choices import CPU_US, ECHO, GATEWAY, MESH, NGINX, OTHERS, run_of
+from tests.support.bench_results import result_of
 from tests.support.bench_runs import encoded
 from tests.support.tree import ROOT
 from ztransport_bench import load, results
 from ztransport_bench.report import answer, page, verbose
 from ztransport_bench.report.format import cells
 from ztransport_bench.report.tables import summary_tables
+from ztransport_bench.result import Result, evaluate
 from ztransport_bench.stats import statistics
 from ztransport_bench.stats.sweep import main_sweep
 
@@ -41,7 +43,7 @@ def default_run(*changes, costs=CPU_US):
 
 
 def text_of(run):
-    return str(answer.of(statistics.summarise(run)))
+    return str(answer.of(evaluate(run)))
 
 
 def row_of(text, name):
@@ -118,10 +120,10 @@ def with_slow_requests(ms):
 @pytest.mark.parametrize("ms", [20, 2_000])
 def test_each_variants_p99_is_an_interval_that_changes_no_advice(variant, name, ms):
     run = default_run((ECHO, "open", variant, with_slow_requests(ms)))
-    found = answer.of(statistics.summarise(run))
+    found = answer.of(evaluate(run))
     low, high = row_of(str(found), name)[2].removesuffix(" ms").replace(",", "").split(DASH)
     assert ms <= float(low) < float(high) <= 1.6 * ms
-    assert found.recommendation == answer.of(statistics.summarise(default_run())).recommendation
+    assert found.recommendation == answer.of(evaluate(default_run())).recommendation
     assert len(str(found).splitlines()) <= 25
     assert max(map(len, str(found).splitlines())) <= 80
 
@@ -232,7 +234,7 @@ def test_a_busy_default_run_that_ended_early_fits_one_screen():
 def test_the_added_microseconds_of_each_workload_are_on_the_page_and_in_verbose():
     run = default_run()
     summary = statistics.summarise(run)
-    for text in (verbose.details(summary), page.render(run, summary)):
+    for text in (verbose.details(result_of(summary)), page.render(Result(run, summary))):
         assert text.count("+180 ±") >= len(summary.scenes)
 
 
@@ -263,7 +265,7 @@ def test_no_cell_of_a_stored_record_contradicts_the_csv_file_or_the_advice(path)
                 stored = rows[scene.workload, scene.rate, costs.variant][CSV_COLUMNS[metric]]
                 assert shown * (1e3 if unit == "ms" else 1) == pytest.approx(stored, rel=0.01)
 
-    found = answer.of(summary)
+    found = answer.of(result_of(summary))
     advice = re.search(r"It adds (\d+) % ±", found.recommendation)
     if advice and not summary.scenario.sizes:
         chosen, plain = (

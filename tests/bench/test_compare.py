@@ -8,6 +8,7 @@ import pytest
 
 import ztransport
 from tests.support import commands
+from tests.support.bench_results import compared
 from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window, write_run
 from ztransport_bench import measure
 from ztransport_bench.host.processes import BenchError
@@ -31,16 +32,16 @@ def test_compare_exits_with_1_only_for_a_slowdown_beyond_the_threshold(record, t
     arm = {"cpu_model": "Arm Neoverse V1", "architecture": "aarch64"}
     slower = swept(tmp_path / "run", SWEPT | {"tls": 6.0}, environment=arm)
     a, b = open_run(record), open_run(slower)
-    assert [(one.variant, one.metric) for one in compare.of(a, b, 10).regressions] == [
+    assert [(one.variant, one.metric) for one in compared(a, b, 10).regressions] == [
         ("tls", "throughput")
     ]
-    assert not compare.of(a, b, "20%").regressions
-    assert not compare.of(b, a, 0).regressions
-    assert {one.metric for one in compare.of(a, b, 10, ["p50"]).regressions} == {"p50"}
-    beside = compare.of(a, b)
+    assert not compared(a, b, "20%").regressions
+    assert not compared(b, a, 0).regressions
+    assert {one.metric for one in compared(a, b, 10, ["p50"]).regressions} == {"p50"}
+    beside = compared(a, b)
     assert (beside.regressions, "regression" in str(beside).lower()) == ([], False)
     assert beside.tables[0][1].headers[1:] == ["A", "vs plaintext", "B", "vs plaintext"]
-    assert "The machines differ" in compare.of(a, b, 10).verdict
+    assert "The machines differ" in compared(a, b, 10).verdict
     done = bench("compare", record, slower, "--threshold=10", "--html", tmp_path / "both.html")
     assert done.returncode == 1
     for shown in (done.stdout, (tmp_path / "both.html").read_text()):
@@ -53,9 +54,9 @@ def test_comparing_runs_without_a_common_workload_or_with_a_bad_threshold_is_an_
 ):
     other = open_run(write_run(tmp_path / "run", blocks=1, workloads=WORKLOADS[:1]))
     with pytest.raises(BenchError, match="no workload and variant in common"):
-        compare.of(open_run(record), other)
+        compared(open_run(record), other)
     with pytest.raises(BenchError, match="--threshold nan: give a percentage"):
-        compare.of(other, other, "nan")
+        compared(other, other, "nan")
 
 
 def run_of(speed=1.0, cost=1.0, *, computes=True, build="a", seed=0):
@@ -80,7 +81,7 @@ def run_of(speed=1.0, cost=1.0, *, computes=True, build="a", seed=0):
 @pytest.mark.parametrize("computes", [True, False])
 @pytest.mark.parametrize("speed", [0.7, 1.0, 1.4])
 def test_a_change_in_the_machines_speed_is_no_regression(computes, speed):
-    found = compare.of(run_of(computes=computes), run_of(speed, computes=computes, seed=1))
+    found = compared(run_of(computes=computes), run_of(speed, computes=computes, seed=1))
     assert (found.regressions, found.doubts, found.faults) == ([], [], [])
 
 
@@ -88,13 +89,13 @@ def test_a_change_in_the_machines_speed_is_no_regression(computes, speed):
     ("computes", "speed"), [(True, 0.7), (True, 1), (False, 0.7), (False, 1.4)]
 )
 def test_a_slower_handler_is_a_regression(computes, speed):
-    found = compare.of(run_of(computes=computes), run_of(speed, 1.15, computes=computes))
+    found = compared(run_of(computes=computes), run_of(speed, 1.15, computes=computes))
     assert len(found.regressions) == 1
 
 
 @pytest.mark.parametrize("cost", [1.4, 1.5])
 def test_a_loss_that_is_mostly_the_correction_for_drift_asks_to_measure_again(cost):
-    found = compare.of(run_of(), run_of(1.4, cost))
+    found = compared(run_of(), run_of(1.4, cost))
     assert (found.regressions, found.faults) == ([], [])
     assert found.verdict.endswith("can explain that: measure again.")
 
@@ -105,7 +106,7 @@ def test_a_loss_that_is_mostly_the_correction_for_drift_asks_to_measure_again(co
 def test_a_loss_that_only_the_correction_keeps_within_the_threshold_asks_to_measure_again(
     speed, cost, doubts
 ):
-    found = compare.of(run_of(), run_of(speed, cost))
+    found = compared(run_of(), run_of(speed, cost))
     assert (found.regressions, found.faults, len(found.doubts)) == ([], [], doubts)
 
 
@@ -115,7 +116,7 @@ def test_a_pass_says_if_its_interval_holds_a_loss_beyond_the_threshold(noise, is
     for one in after.windows:
         if one["variant"] == "tls":
             one["count"] = round(one["count"] * (1 + noise) ** (2 if one["block"] % 2 else -2))
-    found = compare.of(run_of(), after)
+    found = compared(run_of(), after)
     assert (found.regressions, found.doubts, found.faults) == ([], [], [])
     assert (found.changes[0].ratio.low < 0.9) == is_unsure
     assert ("too wide to rule out a loss of 1" in found.verdict) == is_unsure
@@ -138,14 +139,14 @@ def test_a_loss_that_another_concurrency_can_explain_is_no_regression(
         run.windows[:] = [one | {"in_flight": in_flight} for one in run.windows]
         run.manifest["scenario"]["calibration"] = {WORKLOADS[0]: {"is_plateau": is_plateau}}
         run.manifest["scenario"]["custom"] = {"handler": handler and {"name": "shop:handle"}}
-    found = compare.of(*runs)
+    found = compared(*runs)
     assert len(found.regressions) == regressions
     assert regressions or "different concurrencies" in found.verdict
     assert found.result == ("failed" if regressions else "inconclusive")
 
 
 def test_a_slower_build_of_the_library_is_a_regression_and_not_attributed_to_machine_drift():
-    found = compare.of(run_of(), run_of(0.7, build="b", seed=1))
+    found = compared(run_of(), run_of(0.7, build="b", seed=1))
     assert found.regressions
     assert "different builds" in found.method
 
@@ -153,7 +154,7 @@ def test_a_slower_build_of_the_library_is_a_regression_and_not_attributed_to_mac
 def test_a_record_without_a_machine_speed_reference_is_compared_without_drift_correction():
     older = run_of()
     del older.manifest["scenario"]["reference"]
-    assert compare.of(older, run_of(0.7, seed=1)).regressions
+    assert compared(older, run_of(0.7, seed=1)).regressions
 
 
 BROKEN = {"count": 0, "valid": False, "reasons": ["errors: ConnectionLost 1"]}
@@ -172,7 +173,7 @@ BROKEN = {"count": 0, "valid": False, "reasons": ["errors: ConnectionLost 1"]}
 def test_compare_fails_if_a_variant_is_missing_or_broken_in_the_new_run(record, change, fault):
     before = open_run(record)
     windows = (change(one) if one["variant"] == "tls" else one for one in before.windows)
-    found = compare.of(before, replace(before, windows=list(filter(None, windows))))
+    found = compared(before, replace(before, windows=list(filter(None, windows))))
     assert found.faults
     assert all(one.startswith(f"TLS in the process {fault}") for one in found.faults)
     is_unmeasured = fault.startswith(("is missing", "has too few"))
@@ -185,7 +186,7 @@ def test_compare_fails_on_unfinished_messages_unless_the_variant_was_overloaded_
         one | {"errors": {"Unanswered": 5}} if one["rate_asked"] == 110_000 else one
         for one in before.windows
     ]
-    faults = " ".join(compare.of(before, replace(before, windows=windows)).faults)
+    faults = " ".join(compared(before, replace(before, windows=windows)).faults)
     assert "TLS in the process has 30 unfinished messages" in faults
     assert "nginx" not in faults
 
@@ -205,7 +206,7 @@ def test_compare_fails_on_messages_lost_at_a_rate_of_its_own_unless_it_is_an_ove
     after = open_run(swept(tmp_path / "run", rates=[rate]))
     for one in after.windows:
         one["errors"] = {error: 5} if one["variant"] == "tls" and one["rate_asked"] else {}
-    found = [one.partition(" (")[0] for one in compare.of(open_run(record), after).faults]
+    found = [one.partition(" (")[0] for one in compared(open_run(record), after).faults]
     assert found == ([f"TLS in the process {fault}"] if fault else [])
 
 
@@ -214,13 +215,13 @@ def test_a_loss_that_too_few_blocks_cannot_confirm_asks_to_measure_again():
     for run in runs:
         del run.windows[4:]
         run.windows[-1]["count"] *= 2
-    found = compare.of(*runs)
+    found = compared(*runs)
     assert (found.regressions, len(found.doubts)) == ([], 1)
 
 
 def test_compare_fails_if_the_new_run_has_no_windows(record):
     before = open_run(record)
-    assert compare.of(before, replace(before, windows=[])).faults == [f"{WORKLOADS[1]} is missing"]
+    assert compared(before, replace(before, windows=[])).faults == [f"{WORKLOADS[1]} is missing"]
 
 
 def test_compare_exits_with_3_if_a_variant_is_missing(record, tmp_path):
@@ -252,18 +253,18 @@ def test_a_gate_passes_only_what_its_intervals_rule_out():
     unfinished, hiding = run_of(seed=1), at_a_rate(1.1, cost=0.7)
     unfinished.manifest["complete"] = False
     hiding.manifest["environment"] |= {"machine": {"hides_interrupt_time": True}, "kernel": "el9"}
-    assert compare.of(run_of(), run_of(seed=1), 10).result == "passed"
-    assert compare.of(run_of(), run_of(seed=1), 0.1).result == "inconclusive"
-    assert compare.of(run_of(), unfinished, 10).result == "inconclusive"
+    assert compared(run_of(), run_of(seed=1), 10).result == "passed"
+    assert compared(run_of(), run_of(seed=1), 0.1).result == "inconclusive"
+    assert compared(run_of(), unfinished, 10).result == "inconclusive"
     for runs in (at_a_rate(), hiding), (hiding, at_a_rate()):
-        found = compare.of(*runs, 10, ["cpu"])
+        found = compared(*runs, 10, ["cpu"])
         assert found.result == "inconclusive"
         assert "only one kernel counts interrupts" in found.verdict
-        assert not compare.of(*runs).is_gated
+        assert not compared(*runs).is_gated
 
 
 def test_p99_is_compared_from_merged_windows_if_no_single_window_has_enough_samples(record):
-    found = compare.of(open_run(record), open_run(record), metrics=["p99"])
+    found = compared(open_run(record), open_run(record), metrics=["p99"])
     assert "p99" in {one.metric for one in found.changes}
     assert (found.regressions, found.faults) == ([], [])
 
@@ -294,10 +295,10 @@ def test_the_p99_of_sustained_load_fails_only_beyond_what_noise_explains(
     record, ms, more, regressions, doubts
 ):
     before, after = with_sustained_load(record, 3), with_sustained_load(record, ms, **more)
-    found = compare.of(before, after, metrics=["p99"])
+    found = compared(before, after, metrics=["p99"])
     assert (len(found.regressions), len(found.doubts), found.faults) == (regressions, doubts, [])
-    assert not compare.of(after, before, metrics=["p99"]).regressions
-    assert not compare.of(before, after).regressions
+    assert not compared(after, before, metrics=["p99"]).regressions
+    assert not compared(before, after).regressions
 
 
 @pytest.mark.parametrize(
@@ -310,7 +311,7 @@ def test_a_p99_that_the_stalls_of_the_new_runs_machine_explain_is_no_regression(
     for one in after.windows:
         one |= {"valid": not reasons, "reasons": reasons}
         one["histograms"]["send_delay"] = encoded([1_000 * delay_us] * 200)
-    found = compare.of(open_run(record), after, metrics=["p99"])
+    found = compared(open_run(record), after, metrics=["p99"])
     assert (bool(found.regressions), bool(found.doubts)) == (fails, not fails)
 
 
@@ -320,14 +321,14 @@ def test_a_rate_that_a_stored_ladder_did_not_offer_a_variant_is_not_missing(reco
         one for one in after.windows if (one["variant"], one["rate_asked"]) != ("mtls", 110_000)
     ]
     after.manifest["scenario"]["ceilings"] = {WORKLOADS[1]: {"mtls": 20_000}}
-    assert compare.of(before, after).faults == []
+    assert compared(before, after).faults == []
 
 
 def test_runs_on_different_processors_show_what_each_variant_adds_on_both(record, tmp_path):
     arm = {"cpu_model": "Arm Neoverse V1", "architecture": "aarch64"}
     other = swept(tmp_path / "run", SWEPT | {"tls": 7.0}, environment=arm)
     for threshold in (None, 10):
-        found = compare.of(open_run(record), open_run(other), threshold)
+        found = compared(open_run(record), open_run(other), threshold)
         (grid,) = (grid for title, grid in found.tables if "server CPU time" in title)
         (tls,) = (row for row in grid.rows if row[0] == "TLS in the process")
         assert [float(cell.split()[0]) for cell in tls[1:]] == pytest.approx(
@@ -340,7 +341,7 @@ def test_other_programs_that_take_the_cores_cause_no_regression():
     runs = run_of(), run_of(0.5, seed=1)
     for one in runs[0].windows + runs[1].windows:
         one["cpu_us"]["broker"] *= 0.4
-    assert compare.of(*runs).regressions == []
+    assert compared(*runs).regressions == []
 
 
 def at_a_rate(closed_speed=1.0, open_speed=1.0, cost=1.0, *, has_echo=True):
@@ -361,13 +362,13 @@ def at_a_rate(closed_speed=1.0, open_speed=1.0, cost=1.0, *, has_echo=True):
 @pytest.mark.parametrize("speeds", [(0.55, 0.9), (1.4, 0.85), (1, 0.7), (1, 1.2)])
 def test_figures_at_a_rate_are_corrected_by_the_echo_at_that_rate(metric, speeds):
     for cost, regressions in ((1, 0), (1.43, 1)):
-        found = compare.of(at_a_rate(), at_a_rate(*speeds, cost), metrics=[metric])
+        found = compared(at_a_rate(), at_a_rate(*speeds, cost), metrics=[metric])
         assert (len(found.regressions), found.doubts) == (regressions, [])
 
 
 @pytest.mark.parametrize(("open_speed", "cost"), [(0.55, 1), (0.9, 1.43)])
 def test_without_that_echo_the_ratio_is_the_measured_one_and_says_so(open_speed, cost):
-    found = compare.of(at_a_rate(has_echo=False), at_a_rate(0.55, open_speed, cost), 10, ["cpu"])
+    found = compared(at_a_rate(has_echo=False), at_a_rate(0.55, open_speed, cost), 10, ["cpu"])
     (change,) = found.regressions
     assert change.ratio.median == pytest.approx(cost / open_speed, rel=0.03)
     assert "REGRESSION, uncorrected" in str(found)
@@ -377,17 +378,17 @@ def test_a_single_window_of_the_echo_corrects_nothing():
     a, b = at_a_rate(), at_a_rate(open_speed=0.8, cost=1.05)
     for run in (a, b):
         run.windows[:] = [one for one in run.windows if one["block"] == 0]
-    with_echo = compare.of(a, b)
+    with_echo = compared(a, b)
     a.windows[:] = [
         one for one in a.windows if (one["variant"], one["load"]) != ("reference", "open")
     ]
-    assert with_echo.changes == compare.of(a, b).changes
+    assert with_echo.changes == compared(a, b).changes
 
 
 def test_an_echo_of_larger_messages_does_not_hide_their_cost():
     larger = at_a_rate(open_speed=0.5)
     larger.manifest["scenario"]["custom"] = {"payload_bytes": 65_536}
-    assert compare.of(at_a_rate(), larger, metrics=["cpu"]).regressions
+    assert compared(at_a_rate(), larger, metrics=["cpu"]).regressions
 
 
 def assert_ran_in_a_cluster(run):

@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 
 from tests.support.bench_budgets import LADDER, ONE_RATE, summary_of, unbroken
+from tests.support.bench_results import result_of
 from ztransport_bench.report import budget, export
 from ztransport_bench.stats import coverage
 from ztransport_bench.verdict.decision import decide
@@ -26,9 +27,13 @@ def test_the_answer_begins_with_the_rejections_and_their_remedy(rates, budget_s,
     for rate in (None, 500, 1_000):
         found = decide(summary, rate)
         assert (found.recommended, found.sustained_rate) == ((), None)
-        assert budget.recommendation(summary, rate).startswith(f"{OPENING}Send messages")
-    assert ("tls" in dict(decide(summary)._evidence.to_sustain)) == (not loads)
-    assert all(row["p99_us"] and not row["sustained_rate"] for row in export.rows(summary))
+        assert budget.recommendation(result_of(summary).asking(rate)).startswith(
+            f"{OPENING}Send messages"
+        )
+    assert ("tls" in dict(decide(summary).evidence.to_sustain)) == (not loads)
+    assert all(
+        row["p99_us"] and not row["sustained_rate"] for row in export.rows(result_of(summary))
+    )
     assert coverage.fault(summary) is None
 
 
@@ -37,7 +42,9 @@ def test_a_server_that_sheds_everything_is_advised_a_lower_rate():
         return rejecting(window) | {"shed": window["count"]}
 
     summary = summary_of(ONE_RATE, change=shedding, budget_s=None)
-    assert budget.recommendation(summary).startswith(f"{OPENING}The server sheds the load")
+    assert budget.recommendation(result_of(summary)).startswith(
+        f"{OPENING}The server sheds the load"
+    )
 
 
 def test_rejections_among_accepted_messages_still_confirm_a_rate():

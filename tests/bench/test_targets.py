@@ -17,6 +17,7 @@ import pytest
 import ztransport_bench
 from tests.support import grpc_project
 from tests.support.addresses import free_port
+from tests.support.bench_results import compared
 from tests.support.grpc_project import METHOD, ORDER, command
 from ztransport import certs, sync
 from ztransport_bench import proxies
@@ -25,7 +26,7 @@ from ztransport_bench.host.processes import BenchError
 from ztransport_bench.job import Job
 from ztransport_bench.plan import settings, targets
 from ztransport_bench.proxies import KINDS, Leg, Proxy, nginx
-from ztransport_bench.report import budget, compare
+from ztransport_bench.report import budget
 from ztransport_bench.testbed.session import TARGET_CALLS
 
 TOOLS, MISSING = proxies.found()
@@ -106,8 +107,8 @@ def test_external_servers_get_only_the_requested_rate_and_no_auth_token_is_recor
     for file in (Path("a.csv"), *Path("run").iterdir()):
         assert not re.search(f"{TOKEN}|private|PRIVATE KEY", file.read_text())
     assert all(one.cpu_us is one.cores is None for one in runs.summary().scenes[0].costs)
-    assert "unknown" in budget.advice(runs.summary(), 100, 5)
-    assert not compare.of(runs.run, runs.run).faults
+    assert "unknown" in budget.advice(runs._result, 100, 5)
+    assert not compared(runs.run, runs.run).faults
 
 
 def test_the_capacity_option_saturates_zt1_servers_and_errors_name_a_wrong_cluster_or_subject():

@@ -19,11 +19,14 @@ import trio
 from comparisons.contenders import figure, plan, protocol
 from publish import readme, second_processor, update_docs
 from tests.support.bench_choices import CPU_US, summary_of
+from tests.support.bench_results import result_of
 from tests.support.checks import Finding
 from ztransport_bench import record as records
 from ztransport_bench.host import cpu
+from ztransport_bench.record import open_run
 from ztransport_bench.record.file import StealMeter
 from ztransport_bench.report import answer
+from ztransport_bench.result import evaluate
 
 ROOT = Path(__file__).parents[2]
 PAGES = [update_docs.README, *(page.relative_to(ROOT) for page in ROOT.glob("docs/**/*.md"))]
@@ -60,10 +63,10 @@ def test_the_readme_and_its_chart_show_the_summary_of_an_undisturbed_run():
     (record,) = (ROOT / "bench/records").glob("brief-*")
     page = TEXTS[update_docs.README]
     assert f"<!-- costs: {record.relative_to(ROOT)} -->" in page
-    summary = update_docs.summary_of(record)
+    summary = evaluate(open_run(record)).summary
     assert summary.disturbed <= 0.1 * summary.windows
 
-    printed = [row[1:] for row in answer.of(summary).sections[0].grid.rows]
+    printed = [row[1:] for row in answer.of(result_of(summary)).sections[0].grid.rows]
     _, _, *lines = (line for line in page.splitlines() if line.startswith("|"))
     rows = [[cell.strip() for cell in line.split("|")[2:-1]] for line in lines]
     assert len(rows) >= 5
@@ -79,7 +82,7 @@ def test_a_default_run_may_have_a_tenth_of_its_windows_disturbed(disturbed, is_r
     summary.manifest["environment"]["commit"] = "0123456789"
     refusal = pytest.raises(SystemExit, match=r"101 of its 1,000 windows .* idle machine")
     with refusal if is_refused else nullcontext():
-        update_docs._sections_of_run(Path("new"), summary)
+        update_docs._sections_of_run(Path("new"), result_of(summary))
 
 
 @pytest.mark.parametrize(("factor", "spread"), [(1.05, "5.0 %"), (1.5, "50 %")])

@@ -10,30 +10,24 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import pairwise
 
 from ztransport_bench.changes import run_changes
+from ztransport_bench.changes.findings import (
+    BACKGROUND,
+    BUSY_MACHINE,
+    EARLIER_BACKGROUND,
+    EARLIER_REFUSALS,
+    REFUSALS,
+    UNFINISHED_RUN,
+    Conclusion,
+)
 from ztransport_bench.changes.run_changes import Change, Side
 from ztransport_bench.plan.before_option import STORAGE_BYTES
-from ztransport_bench.record import MANIFEST, Record, Run, open_run, validity
+from ztransport_bench.record import AFTER, BEFORE, Record, Run, validity
 from ztransport_bench.stats import background_work, coverage, intervals, metrics, terms
 from ztransport_bench.stats import statistics as st
-
-BEFORE = "before"
-"""The earlier side, and also the subfolder with its record."""
-AFTER = "after"
-PROFILE = "profile.pstats"
-
-# The reasons to distrust a result that is not worse.
-BACKGROUND = "background"
-REFUSALS = "refusals"
-UNFINISHED = "unfinished"
-
-# The reasons to distrust a result that is worse.
-EARLIER_BACKGROUND = "earlier background"
-EARLIER_REFUSALS = "earlier refusals"
-BUSY_MACHINE = "busy machine"
 
 BACKGROUND_NOISE = 1.25
 """Background work is judged by a single block, in which equal tasks can differ by this factor."""
@@ -49,35 +43,11 @@ On a quiet machine, such a loss is usually too small to count. Other programs ma
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Conclusion:
-    """What a change did: dearer, cheaper, tie or inconclusive, and the figure that shows it."""
-
-    cost: str
-    change: Change | None
-    doubt: terms.Reason | None = None
-
-    @property
-    def excuses_loss(self) -> bool:
-        """Whether something else than the change can explain a loss."""
-        return self.cost == intervals.INCONCLUSIVE and self.doubt is not None
-
-
 def are_paired(a: Run, b: Run) -> bool:
     """Whether two records are the sides of one run."""
     sides = {run.manifest.get("pair", {}).get("side") for run in (a, b)}
     is_one_run = all(a.manifest[key] == b.manifest[key] for key in ("seed", "begun_at"))
     return sides == {BEFORE, AFTER} and is_one_run
-
-
-def earlier_side(run: Run, summary: st.Summary) -> tuple[Run, st.Summary] | None:
-    """Read and summarise a run's `--before`; None if it has none. Raises BenchError."""
-    has_record = "pair" in run.manifest and (run.path / BEFORE / MANIFEST).exists()
-    if has_record and not summary._earlier:
-        earlier = open_run(run.path / BEFORE)
-        if are_paired(earlier, run):
-            summary._earlier.append((earlier, st.summarise(earlier)))
-    return summary._earlier[0] if summary._earlier else None
 
 
 def compare_figures(title: str, sides: Sequence[Side], *, with_cpu: bool) -> Iterator[Change]:
@@ -303,7 +273,7 @@ def _find_doubt(
         if _defers_more(new_run, old_run, variant, factor):
             return terms.Reason(BACKGROUND)
     if not (old_run.manifest["complete"] and new_run.manifest["complete"]):
-        return terms.Reason(UNFINISHED)
+        return terms.Reason(UNFINISHED_RUN)
     return None
 
 

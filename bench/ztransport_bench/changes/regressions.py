@@ -3,71 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from statistics import geometric_mean
 
 from ztransport_bench.changes import blind_spots, pair_analysis, run_changes, workload_matching
+from ztransport_bench.changes.findings import (
+    BROKEN,
+    FAILED,
+    FEW_BLOCKS,
+    MISSING,
+    NO_FIGURE,
+    UNFINISHED,
+    UNPAIRED,
+    Conclusion,
+    Fault,
+    Verdict,
+)
 from ztransport_bench.changes.run_changes import METRICS, Change, Side, StandIn
 from ztransport_bench.host.errors import BenchError, InvalidMeasurement
 from ztransport_bench.plan import quantities
 from ztransport_bench.record import Run
-from ztransport_bench.stats import coverage, intervals, terms
+from ztransport_bench.stats import coverage, intervals, scene_names, terms
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Costs, Scene, Summary
 from ztransport_bench.stats.sweep import sweep_of
 from ztransport_bench.stats.terms import Reason
-from ztransport_bench.verdict import crash_log, gate
-
-# The causes of a fault, with the figures that each one has.
-MISSING = "is missing"
-BROKEN = "is broken"  # the blocks that count, and all blocks
-FEW_BLOCKS = "has too few blocks"  # their number
-UNPAIRED = "was not measured in full on both sides"
-FAILED = "failed"  # the messages of B, their share, and those of A
-UNFINISHED = "unfinished"  # the same figures
-LOSSES = (FAILED, UNFINISHED)
-NO_FIGURE = {metric: f"has no {metric}" for metric in METRICS}
-_FAILURES = (BROKEN, *LOSSES, terms.CRASHED, terms.REJECTS)
-"""The faults that show B to be broken. The others only leave it unmeasured."""
+from ztransport_bench.verdict import crash_log
 
 LATENCIES = {st.P50, st.P99}
 DEFAULT_THRESHOLD_PERCENT = 10
-"""The threshold for finding faults if the user gave none."""
-
-Fault = tuple[str, Reason]
-"""A variant or workload, and what is wrong with it in B."""
-
-
-@dataclass(frozen=True, slots=True)
-class Verdict:
-    """The comparison of two runs, before it is put into words."""
-
-    threshold: float
-    changes: list[Change]
-    regressions: list[Change]
-    """The changes with a confirmed loss beyond the threshold."""
-    doubts: list[Change]
-    """The changes that may have such a loss, which is not confirmed."""
-    faults: list[Fault]
-    obstacle: str | None
-    """Why the machine's drift cannot be divided out; None if it can."""
-    drift: dict[str, float]
-    """The machine's speed in B over that in A, by the reference of each kind of load."""
-    possible_loss: float
-    """For a pass, the largest loss beyond the threshold that a judged interval holds; else 0."""
-    other_rates: Sequence[Sequence[Side]]
-    """The closed loops that are judged in place of a rate which the runs do not share."""
-    blind_spots: Sequence[str]
-    """What else keeps the comparison from passing."""
-
-    @property
-    def result(self) -> str:
-        """The outcome, as that of `--check`: a failure outweighs any doubt."""
-        if self.regressions or any(fault.cause in _FAILURES for _, fault in self.faults):
-            return gate.FAILED
-        if self.faults or self.doubts or self.possible_loss or self.blind_spots:
-            return intervals.INCONCLUSIVE
-        return gate.PASSED
+"""The threshold if the user gave none. Between different machines, it finds only faults."""
 
 
 def judge(
@@ -75,14 +40,12 @@ def judge(
     summaries: tuple[Summary, Summary],
     threshold: str | float | None,
     metrics: Sequence[str],
-    title: Callable[[Scene], str],
     *,
     is_gate: bool,
 ) -> Verdict:
     """Judge run B against run A. Without a `threshold`, nothing is a regression.
 
-    `title` names a workload and its load. Raises BenchError if the runs share nothing, which
-    for a gate is an InvalidMeasurement.
+    Raises BenchError if the runs share nothing, which for a gate is an InvalidMeasurement.
     """
     a, b = runs
     share = quantities.percentage(
@@ -93,7 +56,7 @@ def judge(
             raise BenchError(f"--metric {name}: choose among {', '.join(METRICS)}")
     pairs = list(run_changes.pair_scenes(runs, summaries))
     obstacle = run_changes.without_reference(a, b)
-    changes = list(changes_of(runs, summaries, title))
+    changes = list(changes_of(runs, summaries, scene_names.title))
     available = {change.metric for change in changes}
     gated = set(metrics) or {_default_metric(a, available)}
 
@@ -104,7 +67,7 @@ def judge(
     if other_rates:
         available |= LATENCIES
         if gated & LATENCIES and st.THROUGHPUT not in gated:
-            titles = {_pair_title(pair, title) for pair in other_rates}
+            titles = {_pair_title(pair, scene_names.title) for pair in other_rates}
             changes = _with_stand_ins(changes, titles)
 
     faults = _find_faults(runs, summaries, pairs, gated, share)
@@ -226,7 +189,7 @@ def _find_losses(
     runs: tuple[Run, Run],
     changes: Sequence[Change],
     threshold: float,
-    conclusion: pair_analysis.Conclusion | None,
+    conclusion: Conclusion | None,
 ) -> tuple[list[Change], list[Change]]:
     """Return the changes that are regressions, and the others that may be."""
     regressions = []

@@ -470,8 +470,8 @@ def compare_sustained_loads(
 ) -> Iterator[Change]:
     """Compare the p99 of two sustained loads, if both have one."""
     old_window, new_window = pair
-    before = tails.pool_windows([old_window], a.manifest)
-    after = tails.pool_windows([new_window], b.manifest)
+    before = tails.pool_windows([old_window], a.manifest, a._limits)
+    after = tails.pool_windows([new_window], b.manifest, b._limits)
     if not (before and after and before.p99_us and after.p99_us):
         return
     variant = new_window["variant"]

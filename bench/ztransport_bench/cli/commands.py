@@ -21,17 +21,18 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 import typer
 from typer.core import TyperGroup
 
-from ztransport_bench import record
+from ztransport_bench import difference, record
 from ztransport_bench.cli.argument_warnings import Command
 from ztransport_bench.host.errors import BenchError, InvalidMeasurement
 from ztransport_bench.host.progress import Progress
 from ztransport_bench.plan import quantities, targets
 from ztransport_bench.plan.settings import Settings, budget, read
-from ztransport_bench.report import before_after, check_line, compare, export, provisional
+from ztransport_bench.report import answer, before_after, check_line, compare, export, provisional
 from ztransport_bench.report.format.markdown import grid_text
 from ztransport_bench.report.verbose import details
-from ztransport_bench.stats import coverage, intervals, statistics
-from ztransport_bench.verdict import decision, gate
+from ztransport_bench.result import Result, evaluate
+from ztransport_bench.stats import coverage, intervals
+from ztransport_bench.verdict import outcomes
 
 # Each command imports what only it needs: the code that starts servers loads Trio, and the page
 # matplotlib.
@@ -43,7 +44,7 @@ __all__ = ["main"]
 REGRESSION = 1
 MISTAKE = 2
 INVALID = 3
-_EXIT_CODES = {gate.PASSED: 0, gate.FAILED: REGRESSION, intervals.INCONCLUSIVE: INVALID}
+_EXIT_CODES = {outcomes.PASSED: 0, outcomes.FAILED: REGRESSION, intervals.INCONCLUSIVE: INVALID}
 PROGRAMS = {
     "contenders": ("comparisons.contenders", "Measure ztransport against other transports."),
     "grpc": ("comparisons.grpc_calls", "Measure the gRPC server against grpc.aio."),
@@ -384,8 +385,7 @@ def _run(job: Job, *, verbose: bool, check: bool) -> None:
             progress.preview(lambda: _provisional_answer(directory, progress))
 
         finished = job.run_in_terminal(progress, preview)
-        run, summary = job.analysis.summarise(finished)
-        _report(run, summary, job.csv, verbose=verbose, check=check)
+        _report(job.evaluate(finished), job.csv, verbose=verbose, check=check)
     except (KeyboardInterrupt, HostLost) as error:
         # The report raises BenchError for an unfinished run, or for one without a record yet.
         with suppress(BenchError):
@@ -398,9 +398,7 @@ def _run(job: Job, *, verbose: bool, check: bool) -> None:
             raise
         # The user's server stopped the run. That is a failed check, and no mistake in the command.
         typer.echo(f"ztransport: {error}", err=True)
-        summary = statistics.summarise(record.open_run(job.directory))
-        _, line = check_line.line_of(summary, None)
-        typer.echo(line)
+        typer.echo(check_line.of(evaluate(record.open_run(job.directory))))
         raise typer.Exit(REGRESSION) from None
 
 
@@ -425,16 +423,13 @@ def report_command(
 ) -> None:
     """Print the result of a run, and rebuild its page."""
     run = record.open_run(directory)
-    if p99 is not None:
-        run.manifest["p99_budget_s"] = budget(p99)
-    if rejected_max is not None:
-        run.manifest["rejected_max"] = quantities.share("--rejected-max", rejected_max)
-    _report(run, statistics.summarise(run), csv, as_json=as_json, verbose=verbose, check=check)
+    p99_s = None if p99 is None else budget(p99)
+    share = None if rejected_max is None else quantities.share("--rejected-max", rejected_max)
+    _report(evaluate(run, p99_s, share), csv, as_json=as_json, verbose=verbose, check=check)
 
 
 def _report(
-    run: record.Run,
-    summary: statistics.Summary,
+    result: Result,
     csv: Path | None,
     *,
     verbose: bool,
@@ -445,25 +440,21 @@ def _report(
     from ztransport_bench.report import page
 
     if csv is not None:
-        export.write_csv(csv, summary)
-    pair = before_after.result_of(run, summary)
+        export.write_csv(csv, result)
     if as_json:
-        decided = decision.as_json(decision.decide(summary))
-        change = {"change": pair.figures()} if pair else {}
-        document = {**summary.as_json(), "decision": decided, **change}
-        typer.echo(json.dumps(document, indent=1))
+        typer.echo(json.dumps(export.document(result), indent=1))
     else:
-        typer.echo(before_after.answer_with(pair, summary))
-        if verbose and pair:
-            typer.echo(f"\n{grid_text(pair.table(is_verbose=True))}\n\n{before_after.ONE_SIDE}")
+        typer.echo(answer.of(result))
+        if verbose and result.change:
+            changes = before_after.table(result.change, is_verbose=True)
+            typer.echo(f"\n{grid_text(changes)}\n\n{before_after.ONE_SIDE}")
         if verbose:
-            typer.echo(f"\n{details(summary)}\n")
-        typer.echo(f"Page: {page.build(run, summary)}")
+            typer.echo(f"\n{details(result)}\n")
+        typer.echo(f"Page: {page.build(result)}")
     if check:
-        result, line = check_line.line_of(summary, pair)
-        typer.echo(line, err=as_json)
-        raise typer.Exit(_EXIT_CODES[result])
-    if fault := coverage.fault(summary):
+        typer.echo(check_line.of(result), err=as_json)
+        raise typer.Exit(_EXIT_CODES[result.check.result])
+    if fault := coverage.fault(result.summary):
         raise InvalidMeasurement(fault)
 
 
@@ -493,9 +484,8 @@ def compare_command(
     The exit code is 1 for a regression or a broken variant, and 3 for a missing one. With
     --threshold or --metric, it is also 3 whenever the runs cannot tell.
     """
-    comparison = compare.of(
-        record.open_run(before), record.open_run(after), threshold, metric or ()
-    )
+    a, b = map(evaluate, (record.open_run(before), record.open_run(after)))
+    comparison = compare.of(difference.between(a, b, threshold, metric or ()))
     typer.echo(comparison)
     if html is not None:
         from ztransport_bench.report import page

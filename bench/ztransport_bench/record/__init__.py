@@ -1,8 +1,11 @@
 """The stored format of a run, and what its manifest and windows mean."""
 
 from ztransport_bench.record.directory import (
+    AFTER,
+    BEFORE,
     KIND,
     MANIFEST,
+    PROFILE,
     SCHEMA_VERSION,
     WINDOWS,
     Record,
@@ -18,8 +21,11 @@ from ztransport_bench.record.directory import (
 )
 
 __all__ = [
+    "AFTER",
+    "BEFORE",
     "KIND",
     "MANIFEST",
+    "PROFILE",
     "SCHEMA_VERSION",
     "WINDOWS",
     "Record",

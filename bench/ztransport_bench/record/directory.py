@@ -32,8 +32,11 @@ from ztransport_bench.record.file import (
 from ztransport_bench.record.scenario import Scenario, scenario_of
 
 __all__ = [
+    "AFTER",
+    "BEFORE",
     "KIND",
     "MANIFEST",
+    "PROFILE",
     "SCHEMA_VERSION",
     "WINDOWS",
     "Record",
@@ -51,6 +54,10 @@ __all__ = [
 KIND = "ztransport bench"
 MANIFEST = "manifest.json"
 WINDOWS = "windows.jsonl"
+BEFORE = "before"
+"""The earlier side of `--before`, and also the subfolder with its record."""
+AFTER = "after"
+PROFILE = "profile.pstats"
 BROKEN = "windows.broken"
 """The file to which a resumed run moves the unreadable lines of `WINDOWS`, so that nothing is
 discarded.

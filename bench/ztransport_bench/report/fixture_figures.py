@@ -6,7 +6,7 @@ from dataclasses import asdict
 from typing import Any
 
 from ztransport_bench.stats.statistics import Costs, Scene
-from ztransport_bench.verdict.decision import Decision
+from ztransport_bench.verdict.judged import Judged
 
 
 def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
@@ -21,11 +21,11 @@ def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
     return {f"{scene.load}_{name}": value for name, value in figures.items()}
 
 
-def capacity_figures(decision: Decision, variant: str) -> dict[str, Any]:
+def capacity_figures(judged: Judged, variant: str) -> dict[str, Any]:
     """Flatten a variant's capacity and rate to plan with, where the run has them."""
-    capacity = asdict(decision.capacity[variant]) if variant in decision.capacity else {}
+    capacity = asdict(judged.capacity[variant]) if variant in judged.capacity else {}
     figures = {f"capacity_{name}": value for name, value in capacity.items()}
-    trials = decision._evidence.trials.get(variant)
+    trials = judged.evidence.trials.get(variant)
     if trials and (capacity or trials.sustained):
         figures["sustained_rate"] = trials.sustained_rate
     return figures

@@ -17,12 +17,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import cached_property
 from typing import Any
 
 from ztransport_bench.host.placement import ROLES
 from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS, REFERENCE
 from ztransport_bench.record import Record, Run, histograms, validity
 from ztransport_bench.record.histograms import Histogram
+from ztransport_bench.record.limits import Limits, limits_of
 from ztransport_bench.record.scenario import Scenario, scenario_of
 from ztransport_bench.stats import (
     background_work,
@@ -307,7 +309,7 @@ class Scene:
         ]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Summary:
     """The statistics of a whole run, from which every report is made.
 
@@ -329,13 +331,12 @@ class Summary:
     """The sustained loads at rates that no scene has, each for one variant."""
     background_share: float = 0.0
     """The part of the user's server's CPU time that fell between windows; 0 if that is ordinary."""
-    _earlier: list[tuple[Run, Summary]] = field(default_factory=list, repr=False, compare=False)
-    """The cache of `pair_analysis.earlier_side`, which every output of `--before` needs."""
     _swing: float = 1.0
     """The machine's speed at its 90th percentile, divided by that at its 10th."""
     _followers: follower_findings.Findings = field(default_factory=follower_findings.Findings)
+    _limits: Limits = field(default_factory=Limits)
 
-    @property
+    @cached_property
     def scenario(self) -> Scenario:
         """The experiment that the manifest describes."""
         return scenario_of(self.manifest)
@@ -343,34 +344,41 @@ class Summary:
     def as_json(self) -> dict[str, Any]:
         """Return the summary as dictionaries and lists, ready for JSON.
 
-        As in the CSV file, a sustained load at a rate of its own is a scene with one variant.
+        As in the CSV file, a sustained load at a rate of its own is a scene with one variant. The
+        manifest states the limits that were applied.
         """
         workloads = self.scenario.workloads
         scenes = sorted(
             [*self.scenes, *self._sustained_loads],
             key=lambda scene: _scene_order(workloads, scene.workload, scene.load, scene.rate),
         )
-        return asdict(replace(self, scenes=scenes, _earlier=[]), dict_factory=_public_fields)
+        limits = {key: limit for key, limit in self._limits._asdict().items() if limit is not None}
+        shown = replace(self, manifest=self.manifest | limits, scenes=scenes)
+        return asdict(shown, dict_factory=_public_fields)
 
 
 def _public_fields(fields: list[tuple[str, Any]]) -> dict[str, Any]:
     return {name: value for name, value in fields if not name.startswith("_")}
 
 
-def summarise(run: Run) -> Summary:
-    """Compute a run's statistics. Raises BenchError if a stored histogram is corrupt."""
+def summarise(run: Run, limits: Limits | None = None) -> Summary:
+    """Compute a run's statistics, by default under its own limits.
+
+    Raises BenchError if a stored histogram is corrupt.
+    """
+    limits = limits or limits_of(run.manifest)
     scenario = run.scenario
     windows = measured(run)
     by_scene: dict[tuple[str, str, float | None], list[Record]] = {}
     for window in windows:
         by_scene.setdefault(scene_key(window), []).append(window)
     keys = sorted(by_scene, key=lambda key: _scene_order(scenario.workloads, *key))
-    scenes = [_summarise_scene(run, by_scene[key]) for key in keys]
+    scenes = [_summarise_scene(run, by_scene[key], limits) for key in keys]
     disturbed = sum(_is_disturbed(window, run.manifest, scenario) for window in windows)
 
     # A sustained load at a scene's rate is part of that scene. Any other gets its own.
     sustained_loads = [
-        _summarise_sustained_load(run, window)
+        _summarise_sustained_load(run, window, limits)
         for window in run.windows
         if tails.is_sustained_load(window) and scene_key(window) not in by_scene
     ]
@@ -388,6 +396,7 @@ def summarise(run: Run) -> Summary:
         _steps=staircase_steps.steps_of(run),
         _swing=machine_speed.swing(run.windows),
         _followers=follower_findings.summarise_followers(run.windows),
+        _limits=limits,
     )
 
 
@@ -478,7 +487,7 @@ def _order_variants(names: Collection[str], scenario: Scenario) -> list[str]:
     return sorted(ordered, key=lambda name: name == GATEWAY_TLS)
 
 
-def _summarise_scene(run: Run, windows: Sequence[Record]) -> Scene:
+def _summarise_scene(run: Run, windows: Sequence[Record], limits: Limits) -> Scene:
     """Summarise the measurements of one workload under one load.
 
     Disturbed windows are used too if a variant has too few blocks without them, and more with them.
@@ -518,17 +527,18 @@ def _summarise_scene(run: Run, windows: Sequence[Record]) -> Scene:
     for variant, row in rows.items():
         baseline_row = rows.get(baseline, row)
         sustained_loads = _find_sustained_loads(run, like=by_variant[variant][0])
-        all_costs.append(row.costs(variant, baseline_row, usable_blocks[variant], sustained_loads))
+        blocks = usable_blocks[variant]
+        all_costs.append(row.costs(variant, baseline_row, blocks, sustained_loads, limits))
 
     title = scenario.titles.get(workload, workload)
     scene = Scene(workload, title, load, rate, all_costs, floors, comparisons, baseline)
     return replace(scene, costs=[_with_additions(scene, costs) for costs in all_costs])
 
 
-def _summarise_sustained_load(run: Run, window: Record) -> Scene:
+def _summarise_sustained_load(run: Run, window: Record, limits: Limits) -> Scene:
     """Summarise a sustained load as a scene with one variant and one window."""
     # The run's windows are left out, or this one would be found in them and counted twice.
-    scene = _summarise_scene(replace(run, windows=[]), [window])
+    scene = _summarise_scene(replace(run, windows=[]), [window], limits)
     return replace(scene, costs=[replace(costs, unbroken=costs.overall) for costs in scene.costs])
 
 
@@ -701,7 +711,12 @@ class Row:
         return mean.scaled(baseline_mean.median * ratio.median / mean.median)
 
     def costs(
-        self, variant: str, baseline: Row, blocks_counted: int, sustained_loads: Sequence[Record]
+        self,
+        variant: str,
+        baseline: Row,
+        blocks_counted: int,
+        sustained_loads: Sequence[Record],
+        limits: Limits,
     ) -> Costs:
         """Compute this variant's results. `baseline` is plaintext's row, if that was measured."""
         windows = self._windows
@@ -756,8 +771,8 @@ class Row:
             response_us=_percentiles_us(self._response),
             service_us=_percentiles_us(service),
             send_delay_us=_percentiles_us(send_delay),
-            overall=tails.pool_windows(windows, self._manifest),
-            unbroken=tails.pool_windows(sustained_loads, self._manifest),
+            overall=tails.pool_windows(windows, self._manifest, limits),
+            unbroken=tails.pool_windows(sustained_loads, self._manifest, limits),
             _is_mostly_late=utilisation.get("is_overloaded", False),
             **outcomes,
             **utilisation,

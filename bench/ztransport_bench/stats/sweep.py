@@ -283,14 +283,14 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         is_cluster=workload in scenario.cluster,
         is_echo=not does_work and not is_publishing,
         is_publishing=is_publishing,
-        budget_s=manifest.get("p99_budget_s"),
+        budget_s=summary._limits.p99_budget_s,
         has_targets=bool(scenario.targets),
         workload=workload,
         _sustained_loads=sustained_loads,
         _steps=[step for step in summary._steps if step.workload == workload],
         searched_s=staircase_steps.budget_of(manifest),
         rates_asked=len(scenario.rates_asked),
-        rejected_max=manifest.get("rejected_max"),
+        rejected_max=summary._limits.rejected_max,
         advisory=scenario.advisory,
     )
 

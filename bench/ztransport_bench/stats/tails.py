@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ztransport_bench.record import Record, histograms, validity
+from ztransport_bench.record.limits import Limits
 from ztransport_bench.stats import intervals, metrics
 from ztransport_bench.stats.intervals import Estimate
 from ztransport_bench.stats.missed_messages import LATE_SHARE, Windows, count_shed
@@ -71,7 +72,7 @@ def is_sustained_load(window: Record) -> bool:
     return bool(window.get("unbroken"))
 
 
-def pool_windows(windows: Sequence[Record], manifest: Record) -> Tail | None:
+def pool_windows(windows: Sequence[Record], manifest: Record, limits: Limits) -> Tail | None:
     """Pool one variant's windows at one rate; None if there are none, or in closed loop."""
     if not windows or windows[0]["load"] != "open":
         return None
@@ -83,7 +84,7 @@ def pool_windows(windows: Sequence[Record], manifest: Record) -> Tail | None:
 
     p50_us = p99_us = slowest_us = None
     if pooled:
-        shares = [0.5, _p99_share(shed, count, manifest), 1]
+        shares = [0.5, _p99_share(shed, count, limits), 1]
         p50_us, p99_us, slowest_us = (latency_ns / 1e3 for latency_ns in pooled.curve(shares))
 
     blocks = len({window["block"] for window in windows})
@@ -118,12 +119,12 @@ def pool_windows(windows: Sequence[Record], manifest: Record) -> Tail | None:
     )
 
 
-def _p99_share(shed: int, count: int, manifest: Record) -> float:
+def _p99_share(shed: int, count: int, limits: Limits) -> float:
     """Return the share of the replies at which to read the p99.
 
     A shed request gets a quick reply, but a budget counts it as the slowest. That moves the p99 up.
     """
-    if manifest.get("p99_budget_s") and 0 < shed <= LATE_SHARE * count:
+    if limits.p99_budget_s and 0 < shed <= LATE_SHARE * count:
         return min(1, 0.99 + shed / count)
     return 0.99
 

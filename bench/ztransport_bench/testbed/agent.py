@@ -137,7 +137,7 @@ class Agent:
             if work is not None and work.before is not None:
                 folder = self._folder / "before"
                 folder.mkdir()
-                self._earlier_job = preflight.write_job(work._earlier(), folder, [])
+                self._earlier_job = preflight.write_job(work.earlier_side(), folder, [])
         self.reset()
 
     def open_edge(self, credentials: edge.Credentials) -> None:
@@ -232,7 +232,7 @@ class Agent:
     def _site_of(self, variant: Variant) -> Site:
         if not (variant.is_before and self._work):
             return self._site
-        return replace(self._site, job=self._earlier_job, work=self._work._earlier())
+        return replace(self._site, job=self._earlier_job, work=self._work.earlier_side())
 
     def _stack(self, variant: Variant) -> Stack:
         return self.stacks.setdefault(

@@ -1,4 +1,4 @@
-"""Decides which variant to use. Every report only formats the resulting `Decision`.
+"""Decides which variant to use. Reports get the outcome from a `Result`, and only format it.
 
 These are the rules, in the order in which they apply and in which the code below has them.
 
@@ -40,7 +40,7 @@ which sustained load it still lacks (`sustained_rules`). The job measures that, 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import replace
 from typing import Any, NoReturn, TypeVar
 
 from ztransport_bench.plan.variants import GATEWAY_TLS, TWINS
@@ -56,47 +56,12 @@ from ztransport_bench.verdict import (
     sustained_rules,
 )
 from ztransport_bench.verdict.capacity_rules import Capacity
-from ztransport_bench.verdict.choice_rules import Choice as Choice
-from ztransport_bench.verdict.evidence import Evidence as Evidence
-from ztransport_bench.verdict.rate_rules import Point as Point
-from ztransport_bench.verdict.rate_trials import Trials as Trials
+from ztransport_bench.verdict.choice_rules import Choice
+from ztransport_bench.verdict.judged import Evidence, Judged
+from ztransport_bench.verdict.rate_trials import Trials
 from ztransport_bench.verdict.sustained_rules import SUSTAINED_LOADS_MAX as SUSTAINED_LOADS_MAX
 
-__all__ = ["Capacity", "Decision", "Reason"]
-
-
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class Decision:
-    """A run's conclusion. Its mappings are by variant.
-
-    `recommended` has the variant to use, several if they tie, and none if none is shown to fit.
-
-    `ruled_out` has each encrypted variant that failed, and each that works but lost to a better
-    one. `inconclusive` has those for which the run cannot tell. Mutual TLS is in neither if it fits
-    too and TLS is recommended.
-
-    `capacity` is empty unless the run asks how much load fits. `sustained_rate` is the rate to plan
-    with: the recommended variant met the budget there under sustained load.
-
-    In a cluster, `recommended` encrypts every hop if any such variant fits. `first_hop` is the
-    choice if the network behind the gateway is private: the cheapest variant that encrypts only the
-    first hop and fits. It is empty if the run cannot tell, or did not measure `gateway-tls`. That
-    variant is in none of `recommended`, `ruled_out` and `inconclusive` unless the run named it.
-
-    With `--sizes`, a variant is recommended only if it is at every size, and is ruled out if it
-    failed at any.
-    """
-
-    recommended: tuple[str, ...]
-    ruled_out: Mapping[str, Reason]
-    inconclusive: Mapping[str, Reason]
-    capacity: Mapping[str, Capacity]
-    sustained_rate: float | None
-    _evidence: Evidence = field(repr=False, compare=False)
-    first_hop: tuple[str, ...] = ()
 
 
 def decide(
@@ -104,13 +69,13 @@ def decide(
     rate: float | None = None,
     budget_s: float | None = None,
     sweep: Sweep | None = None,
-) -> Decision:
+) -> Judged:
     """Decide for a rate, p99 budget and workload; by default for those of the run."""
     # Rule 1: each size is decided alone.
     if sweep is None:
         sizes = size_groups.split_by_size(summary)
         if sizes:
-            return _combine_sizes([decide(part, rate, budget_s) for part in sizes.values()])
+            return combine_sizes([decide(part, rate, budget_s) for part in sizes.values()])
         sweep = main_sweep(summary)
 
     # Rule 2: the run asks one of two questions.
@@ -127,7 +92,7 @@ def decide(
 # Rule 1: several sizes
 
 
-def _combine_sizes(decisions: Sequence[Decision]) -> Decision:
+def combine_sizes(decisions: Sequence[Judged]) -> Judged:
     """Combine the decisions of `--sizes` into one that holds for all sizes."""
     verdicts = [
         size_groups.Verdicts(decision.recommended, decision.ruled_out, decision.inconclusive)
@@ -136,29 +101,29 @@ def _combine_sizes(decisions: Sequence[Decision]) -> Decision:
     recommended, ruled_out, inconclusive = size_groups.common_verdicts(verdicts)
 
     # The job reads its next sustained load from the evidence, so keep a size that lacks one.
-    evidence = decisions[0]._evidence
+    evidence = decisions[0].evidence
     for decision in decisions:
-        if decision._evidence.to_sustain:
-            evidence = decision._evidence
+        if decision.evidence.to_sustain:
+            evidence = decision.evidence
             break
 
     # The rate to plan with is one that a single variant has passed at every size.
     sustained_rate: float = 0
     for name in recommended:
-        rates = [decision._evidence.trials[name].sustained_rate or 0 for decision in decisions]
+        rates = [decision.evidence.trials[name].sustained_rate or 0 for decision in decisions]
         sustained_rate = max(sustained_rate, min(rates))
 
     first_hop = list(decisions[0].first_hop)
     for decision in decisions[1:]:
         first_hop = [name for name in first_hop if name in decision.first_hop]
 
-    return Decision(
+    return Judged(
         recommended=recommended,
         ruled_out=_Frozen(ruled_out),
         inconclusive=_Frozen(inconclusive),
         capacity=_Frozen(),
         sustained_rate=sustained_rate or None,
-        _evidence=evidence,
+        evidence=evidence,
         first_hop=tuple(first_hop),
     )
 
@@ -166,7 +131,7 @@ def _combine_sizes(decisions: Sequence[Decision]) -> Decision:
 # Rules 3 to 6: one rate
 
 
-def _decide_at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
+def _decide_at_rate(summary: Summary, sweep: Sweep, rate: float) -> Judged:
     """Recommend the cheapest of the variants that carry a rate."""
     sweep = _with_stated_rate(sweep, rate)
     if not rate:  # A closed loop has no latency to judge.
@@ -211,16 +176,17 @@ def _decide_at_rate(summary: Summary, sweep: Sweep, rate: float) -> Decision:
         is_offered=is_offered,
         points=points,
         statuses=statuses,
+        rejected_share=rate_trials.common_rejected_share(sweep, trials),
         shortfall=rate_rules.find_shortfall(sweep, candidates, rate),
         to_sustain=[(name, rate) for name in due],
     )
-    return Decision(
+    return Judged(
         recommended=choice.best,
         ruled_out=_Frozen({**failed, **choice.losers}),
         inconclusive=_Frozen(unsure),
         capacity=_Frozen(),
         sustained_rate=_proven_rate(evidence),
-        _evidence=evidence,
+        evidence=evidence,
     )
 
 
@@ -264,7 +230,7 @@ def _proven_rate(evidence: Evidence) -> float | None:
 # Rules 7 to 10: capacity
 
 
-def _decide_by_capacity(summary: Summary, sweep: Sweep) -> Decision:
+def _decide_by_capacity(summary: Summary, sweep: Sweep) -> Judged:
     """Recommend the cheapest of the variants that carry the most."""
     trials = rate_trials.judge_variants(summary, sweep)
     capacities = capacity_rules.judge_capacities(sweep, trials)
@@ -293,6 +259,7 @@ def _decide_by_capacity(summary: Summary, sweep: Sweep) -> Decision:
         choice=choice,
         able=able,
         findings=capacity_rules.compare_with_baseline(sweep, trials, capacities),
+        rejected_share=rate_trials.common_rejected_share(sweep, trials),
         needing_load=needing_load,
         to_sustain=sustained_rules.due_for_capacity(trials, needing_load),
     )
@@ -301,13 +268,13 @@ def _decide_by_capacity(summary: Summary, sweep: Sweep) -> Decision:
     best, ruled_out, unsure = _apply_sustained_load(
         evidence, {**ruled_out, **choice.losers}, unsure
     )
-    return Decision(
+    return Judged(
         recommended=tuple(best),
         ruled_out=_Frozen(ruled_out),
         inconclusive=_Frozen(unsure),
         capacity=_Frozen(capacities),
         sustained_rate=trials[best[0]].sustained_rate if best else None,
-        _evidence=evidence,
+        evidence=evidence,
     )
 
 
@@ -368,9 +335,9 @@ def _find_refuted(sweep: Sweep, trials: Mapping[str, Trials]) -> dict[str, Reaso
 # Rule 11: the first hop
 
 
-def _add_first_hop(decision: Decision) -> Decision:
+def _add_first_hop(decision: Judged) -> Judged:
     """Add the choice among the variants that encrypt only the first hop."""
-    evidence = decision._evidence
+    evidence = decision.evidence
     sweep = evidence.sweep
     names = [name for name in evidence.trials if sweep.has_plaintext_inside(name)]
     if GATEWAY_TLS not in names:  # A proxy must not win only because its rival was not measured.
@@ -391,7 +358,7 @@ def _add_first_hop(decision: Decision) -> Decision:
         advisory_ruled_out=_without(failed, [*candidates, *unsure]),
         advisory_inconclusive=_without(unsure, candidates),
     )
-    return replace(decision, _evidence=evidence, first_hop=choice.best)
+    return replace(decision, evidence=evidence, first_hop=choice.best)
 
 
 def _divide_at_rate(evidence: Evidence, names: Sequence[str], rate: float) -> Division:
@@ -453,26 +420,7 @@ class _Frozen(dict[str, T]):
         return type(self), (dict(self),)
 
 
-# For the job and the reports, which may not import the modules of rules
-
-
-def as_json(decision: Decision) -> dict[str, Any]:
-    """Return a decision as dictionaries and lists."""
-    return {
-        "recommended": list(decision.recommended),
-        "ruled_out": {name: asdict(reason) for name, reason in decision.ruled_out.items()},
-        "inconclusive": {name: asdict(reason) for name, reason in decision.inconclusive.items()},
-        "capacity": {name: asdict(capacity) for name, capacity in decision.capacity.items()},
-        "sustained_rate": decision.sustained_rate,
-        "first_hop": list(decision.first_hop),
-    }
-
-
-def rejected_share(decision: Decision) -> float | None:
-    """Return the share of rejections if they are why nothing is recommended; otherwise None."""
-    if decision.recommended:
-        return None
-    return rate_trials.common_rejected_share(decision._evidence.sweep, decision._evidence.trials)
+# For the job, which may not import the modules of rules
 
 
 def next_sustained_rate(trials: Trials) -> float | None:

@@ -18,50 +18,44 @@ a check passes only what the run has shown. `report/check_line.py` puts the outc
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping
 
 from ztransport_bench.stats import coverage, missed_messages, terms
 from ztransport_bench.stats.intervals import INCONCLUSIVE
 from ztransport_bench.stats.statistics import Costs, Scene, Summary
 from ztransport_bench.stats.terms import Division, Reason
 from ztransport_bench.verdict import crash_log, rate_rules, rate_trials
-from ztransport_bench.verdict.decision import Decision, Evidence, rejected_share
-
-PASSED = "passed"
-FAILED = "failed"
-ORDER = (FAILED, INCONCLUSIVE, PASSED)
-"""The results, from the worst to the best."""
-
-# What an outcome can rest on.
-CRASH = "crash"
-LOSSES = "losses"
-EXCEPTION = "exception"
-RECORD = "record"
-REJECTIONS = "rejections"
-CHANGE = "change"
-LOAD = "load"
-
-
-class Outcome(NamedTuple):
-    """A result, what it rests on, and the variants that show it. One that passed has no reason."""
-
-    result: str
-    basis: str
-    variants: Mapping[str, Reason | None] = {}
-    rate: float | None = None
+from ztransport_bench.verdict.judged import Evidence, Judged
+from ztransport_bench.verdict.outcomes import (
+    CHANGE,
+    CRASH,
+    EXCEPTION,
+    FAILED,
+    LOAD,
+    LOSSES,
+    ORDER,
+    PASSED,
+    RECORD,
+    REJECTIONS,
+    Outcome,
+)
 
 
-def judge_run(summary: Summary, decision: Decision, change: str | None) -> Outcome:
+def judge_run(summary: Summary, judged: Judged, change: str | None) -> Outcome:
     """Judge a run. `change` is the verdict of `--before`."""
-    load = _judge_load(summary, decision)
-    findings = _list_findings(summary, decision, load, change)
-    worst = min(findings, key=lambda finding: ORDER.index(finding.result))
-    return worst._replace(rate=load.rate or _lowest_rate(summary, decision))
+    load = _judge_load(summary, judged)
+    findings = _list_findings(summary, judged, load, change)
+    outcome = worst(findings)._replace(rate=load.rate or _lowest_rate(summary, judged))
+    return outcome._replace(closed_loop=_closed_loop_at_fault(summary, outcome))
+
+
+def worst(outcomes: Iterable[Outcome]) -> Outcome:
+    """Return the worst outcome, and the first among equals."""
+    return min(outcomes, key=lambda outcome: ORDER.index(outcome.result))
 
 
 def _list_findings(
-    summary: Summary, decision: Decision, load: Outcome, change: str | None
+    summary: Summary, judged: Judged, load: Outcome, change: str | None
 ) -> Iterator[Outcome]:
     is_complete = summary.manifest["complete"]
     if crash_log.list_crashes(summary.manifest):
@@ -73,7 +67,7 @@ def _list_findings(
     if not is_complete:
         yield Outcome(INCONCLUSIVE, RECORD)
         return
-    if rejected_share(decision):
+    if judged.rejected_share:
         yield Outcome(FAILED, REJECTIONS)
     if coverage.fault(summary):
         yield Outcome(INCONCLUSIVE, RECORD)
@@ -100,16 +94,16 @@ def _judge_change(change: str | None) -> str:
     return FAILED if change == terms.DEARER else PASSED
 
 
-def _judge_load(summary: Summary, decision: Decision) -> Outcome:
+def _judge_load(summary: Summary, judged: Judged) -> Outcome:
     """Variants are alternatives, so one must carry the load. Running endpoints all must."""
-    evidence = decision._evidence
+    evidence = judged.evidence
     has_targets = evidence.sweep.has_targets
-    passed, failed, unsure = _divide_candidates(summary, decision)
+    passed, failed, unsure = _divide_candidates(summary, judged)
     lacks_a_target = has_targets and bool(failed or unsure)
     if passed and not lacks_a_target:
         rate = evidence.rate
         if rate is None:
-            rate = _lowest_passed_rate(decision, passed)
+            rate = _lowest_passed_rate(judged, passed)
         return Outcome(PASSED, LOAD, dict.fromkeys(passed), rate)
     if failed and (has_targets or not unsure or _is_refuted(evidence, failed)):
         return Outcome(FAILED, LOAD, failed, evidence.rate)
@@ -126,18 +120,18 @@ def _is_refuted(evidence: Evidence, failed: Mapping[str, Reason]) -> bool:
     return any(evidence.trials[name].sustained for name in failed)
 
 
-def _divide_candidates(summary: Summary, decision: Decision) -> Division:
+def _divide_candidates(summary: Summary, judged: Judged) -> Division:
     """Divide the variants in question into those that passed, failed, or are inconclusive."""
-    evidence = decision._evidence
+    evidence = judged.evidence
     # Skipped variants are candidates too, so that plaintext does not stand in for a missing proxy.
     skipped = [key.partition(" ")[0] for key in summary.manifest.get("skipped", {})]
     names = evidence.sweep.candidates([*evidence.trials, *skipped])
     if not any(name in evidence.trials for name in names):
         return Division([], {}, dict.fromkeys(names, Reason(terms.NOT_MEASURED)))
-    if evidence.rate == 0 and summary.manifest.get("p99_budget_s"):  # A budget needs an open loop.
+    if evidence.rate == 0 and summary._limits.p99_budget_s:  # A budget needs an open loop.
         return Division([], {}, dict.fromkeys(names, Reason(terms.NOT_OFFERED)))
 
-    passed, failed, unsure = _read_decision(decision, names)
+    passed, failed, unsure = _read_decision(judged, names)
     # A load generator that fell behind says nothing about the server.
     for name, reason in list(failed.items()):
         if reason.cause == terms.GENERATOR_BEHIND:
@@ -145,42 +139,42 @@ def _divide_candidates(summary: Summary, decision: Decision) -> Division:
     return Division(passed, failed, unsure)
 
 
-def _read_decision(decision: Decision, names: list[str]) -> Division:
+def _read_decision(judged: Judged, names: list[str]) -> Division:
     """Divide the variants as the decision does, but to lose to a better one is no failure."""
-    evidence = decision._evidence
+    evidence = judged.evidence
     sweep = evidence.sweep
     failed = {
         name: reason
-        for name, reason in decision.ruled_out.items()
+        for name, reason in judged.ruled_out.items()
         if reason.cause not in terms.OUTDONE
     }
-    unsure = dict(decision.inconclusive)
+    unsure = dict(judged.inconclusive)
     if any(map(sweep.is_encrypted, names)):
-        return Division(list(decision.recommended), failed, unsure)
+        return Division(list(judged.recommended), failed, unsure)
 
     # The recommendation does not serve here: it never has plaintext, and need not have all targets.
     if evidence.rate is not None:
         return rate_rules.divide_by_status(list(evidence.points.values()), sweep.budget_s)
-    working = [name for name in decision.capacity if name not in failed and name not in unsure]
+    working = [name for name in judged.capacity if name not in failed and name not in unsure]
     return Division(working, failed, unsure)
 
 
-def _lowest_passed_rate(decision: Decision, names: list[str]) -> float | None:
+def _lowest_passed_rate(judged: Judged, names: list[str]) -> float | None:
     """Return the lowest rate that these variants passed, under sustained load if any has."""
-    rates = [decision._evidence.trials[name].sustained_rate for name in names]
+    rates = [judged.evidence.trials[name].sustained_rate for name in names]
     if not any(rates):
-        rates = [decision.capacity[name].rate for name in names]
+        rates = [judged.capacity[name].rate for name in names]
     return min((rate for rate in rates if rate), default=None)
 
 
-def _lowest_rate(summary: Summary, decision: Decision) -> float | None:
+def _lowest_rate(summary: Summary, judged: Judged) -> float | None:
     """Return the rate to name for a run that passed none, or that ended before it offered one."""
-    sweep = decision._evidence.sweep
+    sweep = judged.evidence.sweep
     offered = [scene.rate for scene in (*sweep.rates, *sweep._sustained_loads) if scene.rate]
     return min(offered or summary.scenario.rates_asked, default=None)
 
 
-def closed_loop_at_fault(summary: Summary, outcome: Outcome) -> Scene | None:
+def _closed_loop_at_fault(summary: Summary, outcome: Outcome) -> Scene | None:
     """Return a closed loop if a check failed by that load's lost messages, and by no others."""
     scenes = []
     for name, reason in outcome.variants.items():
@@ -191,14 +185,14 @@ def closed_loop_at_fault(summary: Summary, outcome: Outcome) -> Scene | None:
     return scenes[0]
 
 
-def judged_p99_us(summary: Summary, decision: Decision, costs: Costs, rate: float) -> float:
+def judged_p99_us(summary: Summary, judged: Judged, costs: Costs, rate: float) -> float:
     """Return the tightest budget that `--check` would pass for these results at their rate.
 
     That is 0 if no sustained load has completed a message.
     """
     if rate_trials.breakage(summary, costs.variant, rate):
         return math.inf
-    if _exceeds_rejection_limit(decision._evidence, costs):
+    if _exceeds_rejection_limit(judged.evidence, costs):
         return math.inf
     sustained = costs.unbroken
     if not (costs.overall and sustained and sustained.p99_us):

@@ -8,6 +8,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter
 
+from ztransport_bench.changes.pairs import Pair
 from ztransport_bench.changes.run_changes import Change
 from ztransport_bench.report import before_after
 from ztransport_bench.report.charts import plots, style
@@ -21,13 +22,15 @@ BAR_HEIGHT = 0.3
 LABEL_OFFSET = 0.2
 
 
-def chart(pair: before_after.Result) -> Figure | None:
+def chart(pair: Pair) -> Figure | None:
     """Plot the changes that the verdict rests on; None if there are none.
 
     The p99 is left to the table, since one stall in it would flatten the other bars.
     """
     bars = []
-    for change, (name, before, now, text) in zip(pair.changes, pair.table().rows, strict=True):
+    for change, (name, before, now, text) in zip(
+        pair.changes, before_after.table(pair).rows, strict=True
+    ):
         if change.metric != st.P99:
             bars.append((change, f"{name}\n{before} to {now}: {text}"))
     if not bars:

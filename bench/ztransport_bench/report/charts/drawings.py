@@ -11,8 +11,9 @@ from typing import NamedTuple
 
 from matplotlib.figure import Figure
 
+from ztransport_bench.changes.pairs import Pair
 from ztransport_bench.record import Run
-from ztransport_bench.report import before_after
+from ztransport_bench.record.limits import limits_of
 from ztransport_bench.report.charts import (
     change_chart,
     lead_chart,
@@ -24,10 +25,10 @@ from ztransport_bench.report.charts import (
 from ztransport_bench.report.format import words
 from ztransport_bench.report.tables.workload_tables import closed_scenes
 from ztransport_bench.report.text import capacity_text, core_notes, size_tables
-from ztransport_bench.stats import size_groups
+from ztransport_bench.result import Result
+from ztransport_bench.stats import scene_names, size_groups
 from ztransport_bench.stats.statistics import Summary
-from ztransport_bench.stats.sweep import Sweep, grpc_scene, main_sweep
-from ztransport_bench.verdict.decision import Decision, decide
+from ztransport_bench.stats.sweep import Sweep, grpc_scene
 
 THROUGHPUT = "Throughput"
 CAPACITY = "Capacity"
@@ -48,13 +49,12 @@ class Drawing(NamedTuple):
     remark: str = ""
 
 
-def by_caption(run: Run, summary: Summary) -> dict[str, Figure]:
+def by_caption(result: Result) -> dict[str, Figure]:
     """Return all charts of a run's page. Raises BenchError."""
-    pair = before_after.result_of(run, summary)
-    drawings = list(main_drawings(run, summary, pair, decide(summary)))
-    if not pair and (lead := lead_drawing(summary)):
+    drawings = list(main_drawings(result))
+    if not result.change and (lead := lead_drawing(result.summary)):
         drawings.insert(0, lead)
-    if not pair and (grpc := grpc_drawing(summary)):
+    if not result.change and (grpc := grpc_drawing(result.summary)):
         drawings.append(grpc)
     figures = {}
     uses = Counter[str]()
@@ -83,18 +83,17 @@ def lead_drawing(summary: Summary) -> Drawing | None:
     return Drawing(figure, "lead", lead_chart.CAPTION)
 
 
-def main_drawings(
-    run: Run, summary: Summary, pair: before_after.Result | None, decision: Decision
-) -> Iterator[Drawing]:
+def main_drawings(result: Result) -> Iterator[Drawing]:
     """Draw the charts below the page's table of figures."""
-    if sizes := size_groups.sweeps_by_size(summary):
-        yield from _draw_sizes(run, sizes)
-    elif pair is None:
-        yield from _draw_variants(summary, decision)
-        yield from _draw_timelines(run)
+    budget_s = result.sweep.budget_s
+    if result.sizes:
+        yield from _draw_sizes(result.run, result.size_sweeps)
+    elif result.change is None:
+        yield from _draw_variants(result)
+        yield from _draw_timelines(result.run, budget_s)
     else:
         # With `--before`, a chart that compares variants would show one side as if it were both.
-        yield from _draw_before_and_after(run, pair)
+        yield from _draw_before_and_after(result.change, budget_s)
 
 
 def grpc_drawing(summary: Summary) -> Drawing | None:
@@ -109,36 +108,42 @@ def _draw_sizes(run: Run, sizes: size_groups.Sweeps) -> Iterator[Drawing]:
         yield Drawing(figure, f"sizes{number}", caption, size_charts.REMARK)
     for size, sweep in sizes.items():
         windows = [window for window in run.windows if window["workload"] == sweep.workload]
-        yield from _draw_timelines(replace(run, windows=windows), size_tables.span([size]))
+        part = replace(run, windows=windows)
+        yield from _draw_timelines(part, sweep.budget_s, size_tables.span([size]))
 
 
-def _draw_before_and_after(run: Run, pair: before_after.Result) -> Iterator[Drawing]:
+def _draw_before_and_after(pair: Pair, budget_s: float | None) -> Iterator[Drawing]:
     if figure := change_chart.chart(pair):
         yield Drawing(figure, "change", change_chart.CAPTION)
-    timelines = [*_draw_timelines(pair.runs[0], "before"), *_draw_timelines(run, "now")]
+    old, new = pair.runs
+    timelines = [
+        *_draw_timelines(old, limits_of(old.manifest).p99_budget_s, "before"),
+        *_draw_timelines(new, budget_s, "now"),
+    ]
     timeline.align([drawing.figure for drawing in timelines])
     yield from timelines
 
 
-def _draw_variants(summary: Summary, decision: Decision) -> Iterator[Drawing]:
+def _draw_variants(result: Result) -> Iterator[Drawing]:
     """Draw cost, throughput and latency. If the run asks how much load fits, that comes first."""
-    sweep = main_sweep(summary)
+    summary = result.summary
+    sweep = result.sweep
     figures = {
         COST: plots.added(sweep),
         THROUGHPUT: plots.overview(summary) or plots.throughput(sweep),
     }
     if sweep.stated:
-        figures[f"Latency: {words.title(sweep.stated)}"] = _plot_latency(sweep)
+        figures[f"Latency: {scene_names.title(sweep.stated)}"] = _plot_latency(sweep)
     if len(sweep.rates) > 1:
         against_rate = {
             TAIL: plots.latency(sweep, 0.99),
             "Server cores against offered rate": None if sweep.has_targets else plots.cores(sweep),
         }
-        if decision.capacity:
+        if result.main.capacity:
             figures = {**against_rate, **figures}
         else:
             figures.update(against_rate)
-    figures = {CAPACITY: plots.capacity(decision), **figures}
+    figures = {CAPACITY: plots.capacity(result.main), **figures}
     remarks = {
         THROUGHPUT: core_notes.sentences(summary.manifest, closed_scenes(summary, sweep)),
         TAIL: f"{plots.MARKS} {plots.STEPS}" if sweep._steps else plots.MARKS,
@@ -158,11 +163,11 @@ def _plot_latency(sweep: Sweep) -> Figure:
     return plots.bars(sweep.stated, lambda costs: costs.p50_us, words.supported_duration, label)
 
 
-def _draw_timelines(run: Run, part: str = "") -> Iterator[Drawing]:
+def _draw_timelines(run: Run, budget_s: float | None, part: str = "") -> Iterator[Drawing]:
     """Draw each sustained load over time. `part` names the size or side that `run` holds."""
     id_suffix = "".join(character for character in part if character.isalnum())
     for number, window in enumerate(run.windows):
-        figure = timeline.chart(window, run.manifest.get("p99_budget_s"))
+        figure = timeline.chart(window, budget_s)
         if figure is None:
             continue
         caption = timeline.caption(window)

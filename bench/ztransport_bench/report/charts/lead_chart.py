@@ -24,7 +24,7 @@ from ztransport_bench.report.charts import plots, style
 from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.tables import summary_tables
 from ztransport_bench.report.text import conditions, core_notes, summary_warnings
-from ztransport_bench.stats import coverage
+from ztransport_bench.stats import coverage, scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import Sweep, main_sweep
@@ -141,7 +141,10 @@ def _columns(
 def _headings(sweep: Sweep, scene: Scene, metric: str) -> tuple[str, str] | None:
     """Return a column's title and subtitle; None for a metric that only the table has."""
     if metric == st.THROUGHPUT:
-        return "Throughput", f"{sweep.noun} a second,\n{words.concurrency(scene) or 'at full load'}"
+        return (
+            "Throughput",
+            f"{sweep.noun} a second,\n{scene_names.concurrency(scene) or 'at full load'}",
+        )
     rate = f"{scene.rate or 0:,.0f}"
     if metric == st.P50:
         return "Median latency", f"at {rate} {sweep.noun}\na second"

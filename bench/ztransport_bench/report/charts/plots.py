@@ -22,12 +22,12 @@ from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.tables import added_costs
 from ztransport_bench.report.tables.workload_tables import closed_scenes, is_generator_bound
 from ztransport_bench.report.text import capacity_text
-from ztransport_bench.stats import metrics
+from ztransport_bench.stats import metrics, scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.intervals import Estimate
 from ztransport_bench.stats.statistics import Comparison, Costs, Scene, Summary
 from ztransport_bench.stats.sweep import Sweep, main_sweep
-from ztransport_bench.verdict.decision import Decision
+from ztransport_bench.verdict.judged import Judged
 
 __all__ = [
     "added",
@@ -226,7 +226,9 @@ def drawn(change: Comparison) -> Estimate:
 
 def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comparison]) -> None:
     """Draw a workload's title at `top`, and below it a bar for each variant's throughput."""
-    title = words.shortened(words.with_concurrency(scene.title, scene), HEADING_CHARACTERS_MAX)
+    title = words.shortened(
+        scene_names.with_concurrency(scene.title, scene), HEADING_CHARACTERS_MAX
+    )
     baseline_rate = _throughput_text(scene, scene.baseline)
     subtitle = f"{words.way(scene.baseline)}: {baseline_rate} a second"
     if is_generator_bound(scene, scene.baseline):
@@ -339,7 +341,7 @@ def latency_range(panel: Axes, low: float, high: float) -> None:
 
 def throughput(sweep: Sweep, most: float | None = None) -> Figure:
     """Plot closed-loop throughput with intervals. `most` fixes the end of the axis."""
-    in_flight = words.concurrency(sweep.closed) if sweep.closed else ""
+    in_flight = scene_names.concurrency(sweep.closed) if sweep.closed else ""
     label = f"messages/s with {in_flight}" if in_flight else "messages/s"
     figure = bars(sweep.closed, lambda costs: costs.throughput, words.supported, label)
     figure.axes[0].set_xlim(0, None if most is None else most * 1.05)
@@ -363,13 +365,13 @@ def bars(
     return _draw_bars(rows[::-1], label)
 
 
-def capacity(decision: Decision) -> Figure | None:
+def capacity(judged: Judged) -> Figure | None:
     """Plot each variant's share of the baseline's capacity; None unless a search found some."""
-    sweep = decision._evidence.sweep
+    sweep = judged.evidence.sweep
     if not sweep._steps:
         return None
     rows = []
-    for variant, variant_capacity in decision.capacity.items():
+    for variant, variant_capacity in judged.capacity.items():
         if share := variant_capacity.share:
             low = variant_capacity.share_low or share
             high = variant_capacity.share_high or share

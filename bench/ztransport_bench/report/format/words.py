@@ -11,7 +11,6 @@ from itertools import groupby, islice, zip_longest
 from typing import NamedTuple
 
 from ztransport.cli._terminal import printable
-from ztransport_bench.plan.settings import is_custom
 from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS, TARGET
 from ztransport_bench.stats import coverage, intervals, terms
 from ztransport_bench.stats import statistics as st
@@ -44,7 +43,6 @@ __all__ = [
     "supported",
     "supported_duration",
     "supported_interval",
-    "title",
     "way",
     "wrapped",
 ]
@@ -59,7 +57,6 @@ _NOTICES = ("state", "budget", "rejected", "failed", "unfinished")
 UNKNOWN = "-"
 RANGE_FACTOR = 2.0
 """A time whose interval spans more than this factor is shown as that range."""
-IN_FLIGHT = re.compile(r", ((?:up to )?[\d,]+ in flight)")
 PROXY_TITLES = {"haproxy": "HAProxy", "envoy": "Envoy", "relay": "the built-in relay"}
 
 
@@ -280,37 +277,6 @@ def proxy(variant: str) -> str:
     """Return the display name of a variant's proxy; empty if it has none."""
     name = variant.partition(":")[2].partition(" ")[0]
     return PROXY_TITLES.get(name, name)
-
-
-def title(scene: Scene) -> str:
-    """Name a workload and its load, as in "request/reply 128 B at 50,000 messages/s"."""
-    if scene.load == "closed":
-        return f"{with_concurrency(scene.title, scene)}, closed loop"
-    return f"{workload(scene)} at {scene.rate or 0:,.0f} messages/s"
-
-
-def concurrency(scene: Scene) -> str:
-    """Name a closed loop's concurrency: "64 in flight"; empty if the record lacks it."""
-    counts = {costs.in_flight for costs in scene.costs if costs.in_flight}
-    if not counts:
-        return ""
-    text = f"{max(counts):,} in flight"
-    return f"up to {text}" if len(counts) > 1 else text
-
-
-def with_concurrency(name: str, scene: Scene) -> str:
-    """Append a closed loop's concurrency to a workload's name, unless the name states it."""
-    if "in flight" in name or "at a time" in name:
-        return name
-    in_flight = concurrency(scene)
-    return f"{name}, {in_flight}" if in_flight else name
-
-
-def workload(scene: Scene) -> str:
-    """Name a workload. At an offered rate, the concurrency of a user's closed loop is left out."""
-    if scene.load == "closed" or not is_custom(scene.workload):
-        return scene.title
-    return IN_FLIGHT.sub("", scene.title)
 
 
 def marked(text: str, *scenes: Scene) -> str:

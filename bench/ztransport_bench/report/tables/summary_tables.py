@@ -9,6 +9,7 @@ from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.format.cells import Cell
 from ztransport_bench.report.format.words import Grid, Heading
 from ztransport_bench.report.tables import workload_tables
+from ztransport_bench.stats import scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene
 from ztransport_bench.stats.sweep import EVERY_HOP, FIRST_HOP, Sweep, paired
@@ -88,7 +89,7 @@ def columns_of(sweep: Sweep, closed: Sequence[Scene]) -> list[Column]:
     """List the columns of `by_variant`. One in which no variant has a figure is left out."""
     columns: list[Column] = []
     for scene in closed:
-        title = words.concurrency(scene) or "at full load"
+        title = scene_names.concurrency(scene) or "at full load"
         if columns:
             title = title.removesuffix(" in flight")
         columns.append(Column(scene, st.THROUGHPUT, Heading.of(title, f"{sweep.noun} a second")))

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from ztransport_bench.plan.settings import is_custom
 from ztransport_bench.plan.variants import GATEWAY_TLS
 from ztransport_bench.report.format import words
-from ztransport_bench.stats import metrics
+from ztransport_bench.stats import metrics, scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import Sweep
@@ -48,7 +48,7 @@ def scenes_by_title(sweeps: Sequence[Sweep], metric: str) -> dict[str, Scene]:
         if metric == st.THROUGHPUT and sweep.closed:
             scenes[_row_title(sweep.closed)] = sweep.closed
         elif metric != st.THROUGHPUT and sweep.stated:
-            title = words.IN_FLIGHT.sub("", short_title(sweep.stated))
+            title = scene_names.IN_FLIGHT.sub("", short_title(sweep.stated))
             if (
                 title in titles
             ):  # Two workloads differ only in the concurrency of their closed loop.
@@ -60,8 +60,8 @@ def scenes_by_title(sweeps: Sequence[Sweep], metric: str) -> dict[str, Scene]:
 
 def _row_title(scene: Scene) -> str:
     if is_custom(scene.workload):  # With its handler and payload, the title would fill a line.
-        return words.concurrency(scene) or "closed loop"
-    return words.with_concurrency(_SHORT_TITLES.get(scene.title, scene.title), scene)
+        return scene_names.concurrency(scene) or "closed loop"
+    return scene_names.with_concurrency(_SHORT_TITLES.get(scene.title, scene.title), scene)
 
 
 def headings(sweep: Sweep, variants: Sequence[str]) -> list[str]:

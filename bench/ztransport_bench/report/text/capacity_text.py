@@ -10,7 +10,7 @@ from ztransport_bench.report.tables import workload_tables
 from ztransport_bench.report.text import remedies, sustained_load_notes
 from ztransport_bench.stats import intervals, terms
 from ztransport_bench.stats.sweep import Sweep
-from ztransport_bench.verdict.decision import Capacity, Decision, Evidence
+from ztransport_bench.verdict.judged import Capacity, Evidence, Judged
 
 UNCLEAR = {
     intervals.TIE: "There is no measurable cost in capacity for {}.",
@@ -29,13 +29,13 @@ def within(sweep: Sweep) -> str:
     return f" with p99 within {words.duration(1e6 * sweep.budget_s)}" if sweep.budget_s else ""
 
 
-def shares(decision: Decision) -> Iterator[str]:
+def shares(judged: Judged) -> Iterator[str]:
     """State the recommended variant's share of capacity, and name those that show no difference."""
-    findings = decision._evidence.findings
-    if decision.recommended and decision.recommended[0] in findings:
-        best = decision.recommended[0]
-        best_share = share(decision.capacity[best])
-        baseline = words.way(decision._evidence.sweep.baseline)
+    findings = judged.evidence.findings
+    if judged.recommended and judged.recommended[0] in findings:
+        best = judged.recommended[0]
+        best_share = share(judged.capacity[best])
+        baseline = words.way(judged.evidence.sweep.baseline)
         yield f"The capacity of {words.named(best)} is {best_share} of {baseline}'s."
     for finding, sentence in UNCLEAR.items():
         names = [words.named(variant) for variant in findings if findings[variant] == finding]
@@ -64,10 +64,10 @@ def cells(capacity: Capacity | None) -> list[str]:
     return [words.count(capacity.rate), share(capacity)]
 
 
-def limit(decision: Decision, variant: str) -> Iterator[str]:
+def limit(judged: Judged, variant: str) -> Iterator[str]:
     """State a variant's highest listed rate, and whether noise decided it."""
-    sweep = decision._evidence.sweep
-    trials = decision._evidence.trials[variant]
+    sweep = judged.evidence.sweep
+    trials = judged.evidence.trials[variant]
     if sweep._steps or trials.refutation or trials.rejection or not trials.passed_rate:
         return
     if trials.failed:
@@ -84,10 +84,10 @@ def limit(decision: Decision, variant: str) -> Iterator[str]:
         yield f"Noise decided that: {cause}, so another run may find a different limit."
 
 
-def planning(decision: Decision, variant: str) -> Iterator[str]:
+def planning(judged: Judged, variant: str) -> Iterator[str]:
     """State the rate to plan with, and the sustained load that it rests on."""
-    sweep = decision._evidence.sweep
-    trials = decision._evidence.trials[variant]
+    sweep = judged.evidence.sweep
+    trials = judged.evidence.trials[variant]
     name = words.named(variant)
     if trials.sustained_rate:
         yield f"Plan with {trials.sustained_rate:,.0f} {sweep.noun} a second for {name}."
@@ -97,17 +97,17 @@ def planning(decision: Decision, variant: str) -> Iterator[str]:
         lower = remedies.rate(trials.sustained[0].rate / 2, is_ladder=bool(sweep._steps))
         yield f"No rate is shown to pass{within(sweep)} for {name}."
         yield f"No rate to plan with: sustained load failed. Look for pauses, or try {lower}."
-    elif decision.capacity[variant].rate:
+    elif judged.capacity[variant].rate:
         yield f"No rate to plan with for {name}: no sustained load has passed."
         yield "Short windows can hide a pause."
     else:
         yield f"No rate is shown to pass{within(sweep)} for {name}."
-    yield from sustained_load_notes.observed(decision._evidence, variant)
+    yield from sustained_load_notes.observed(judged.evidence, variant)
 
 
-def table(decision: Decision) -> Grid:
+def table(judged: Judged) -> Grid:
     """Tabulate each variant's capacity, all by the same test."""
-    sweep = decision._evidence.sweep
+    sweep = judged.evidence.sweep
     if sweep.is_searched:
         headers = ["capacity in short windows", "share (95 %)", f"{sweep.noun}/s", "limited by"]
         format_cells = _searched_cells
@@ -122,28 +122,28 @@ def table(decision: Decision) -> Grid:
             "decided by",
         ]
         format_cells = _listed_rate_cells
-    variants = sweep.by_choice(decision.capacity)
-    rows = [[words.way(variant), *format_cells(decision, variant)] for variant in variants]
+    variants = sweep.by_choice(judged.capacity)
+    rows = [[words.way(variant), *format_cells(judged, variant)] for variant in variants]
     return Grid(headers, rows)
 
 
-def _searched_cells(decision: Decision, variant: str) -> list[str]:
+def _searched_cells(judged: Judged, variant: str) -> list[str]:
     """Format the result of a capacity search: the share, the rate, and what limited it."""
-    trials = decision._evidence.trials[variant]
+    trials = judged.evidence.trials[variant]
     rate = words.supported(trials.searched, 2) if trials.searched else "none"
     cause = trials.limited_by or "nothing failed"
-    return [share(decision.capacity[variant]), rate, LIMITS.get(cause, cause)]
+    return [share(judged.capacity[variant]), rate, LIMITS.get(cause, cause)]
 
 
-def _lower_bound_cells(decision: Decision, variant: str) -> list[str]:
+def _lower_bound_cells(judged: Judged, variant: str) -> list[str]:
     """Format the rate alone, for a capacity search that used another budget than this one."""
-    rate, _ = cells(decision.capacity[variant])
+    rate, _ = cells(judged.capacity[variant])
     return [rate]
 
 
-def _listed_rate_cells(decision: Decision, variant: str) -> list[str]:
+def _listed_rate_cells(judged: Judged, variant: str) -> list[str]:
     """Format the highest listed rate that passed, the next that failed, and why it failed."""
-    trials = decision._evidence.trials[variant]
+    trials = judged.evidence.trials[variant]
     failed = trials.failed
     passed_rate = f"{trials.passed_rate:,.0f}" if trials.passed_rate else "none"
     failed_rate = f"{failed.rate:,.0f}" if failed and failed.rate else "none"

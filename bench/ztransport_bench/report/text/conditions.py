@@ -11,12 +11,13 @@ from ztransport_bench.record import Record, processors
 from ztransport_bench.record.scenario import Scenario, scenario_of
 from ztransport_bench.report.format import words
 from ztransport_bench.report.text import follower_notes
-from ztransport_bench.stats import coverage, intervals
+from ztransport_bench.result import Result
+from ztransport_bench.stats import coverage, intervals, scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Summary
 from ztransport_bench.stats.sweep import FIRST_HOP, main_sweep
 from ztransport_bench.verdict import crash_log
-from ztransport_bench.verdict.decision import decide
+from ztransport_bench.verdict.judged import Decision
 
 __all__ = ["caveats", "command", "is_emulated", "line", "notes", "processor"]
 
@@ -105,7 +106,7 @@ def command(manifest: Record) -> str:
     return shlex.join([*kept, "--seed", str(manifest["seed"])])
 
 
-def notes(summary: Summary) -> list[str]:
+def notes(summary: Summary, decision: Decision) -> list[str]:
     """List the caveats about the machine, proxies and repetitions, the most important first."""
     return [
         *_crash_notes(summary.manifest),
@@ -116,7 +117,7 @@ def notes(summary: Summary) -> list[str]:
         *background_notes(summary),
         *dict.fromkeys(_placement_notes(summary)),  # Several hosts may give the same note.
         *_proxy_notes(summary.manifest),
-        *_first_hop_notes(summary),
+        *_first_hop_notes(summary, decision),
         *_roughness_notes(summary),
         *length_notes(summary),
         *_failed_window_notes(summary),
@@ -125,10 +126,11 @@ def notes(summary: Summary) -> list[str]:
     ]
 
 
-def caveats(summary: Summary) -> list[str]:
+def caveats(result: Result) -> list[str]:
     """List all caveats of a run, including damage to its result files and invalid measurements."""
+    summary = result.summary
     sentences = [summary.cut] if summary.cut else []
-    sentences += notes(summary)
+    sentences += notes(summary, result.main)
     sentences += coverage.doubts(summary)
     if summary.invalid:
         is_rough = any(scene.rough for scene in summary.scenes)
@@ -327,13 +329,13 @@ def _proxy_notes(manifest: Record) -> Iterator[str]:
         yield f"Third-party builds from PyPI: {', '.join(repacks)}."
 
 
-def _first_hop_notes(summary: Summary) -> Iterator[str]:
+def _first_hop_notes(summary: Summary, decision: Decision) -> Iterator[str]:
     """Say if TLS in the gateway is advised for the first hop, although it had no rival there."""
     if "pair" in summary.manifest:  # The verdict on the change takes the place of all advice.
         return
     sweep = main_sweep(summary)
     measured = [name for name in sweep.variants if sweep.choice_of(name) == FIRST_HOP]
-    if measured == [GATEWAY_TLS] and decide(summary).first_hop:
+    if measured == [GATEWAY_TLS] and decision.first_hop:
         yield (
             "No proxy was measured for the first hop: to compare one, give "
             f"--variant {GATEWAY_TLS} --variant proxy-tls:{AUTO}."
@@ -365,7 +367,7 @@ def length_notes(summary: Summary) -> Iterator[str]:
 
 
 def _roughness_notes(summary: Summary) -> Iterator[str]:
-    titles = [words.title(scene) for scene in summary.scenes if scene.rough]
+    titles = [scene_names.title(scene) for scene in summary.scenes if scene.rough]
     if not titles:
         return
     if coverage.machine(summary) in (coverage.QUIET, coverage.UNSTEADY):

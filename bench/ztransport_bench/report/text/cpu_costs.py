@@ -6,11 +6,11 @@ import math
 
 from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS
 from ztransport_bench.report.format import words
+from ztransport_bench.stats import scene_names, terms
 from ztransport_bench.stats import statistics as st
-from ztransport_bench.stats import terms
 from ztransport_bench.stats.statistics import Scene
 from ztransport_bench.stats.sweep import Sweep, paired
-from ztransport_bench.verdict.decision import Evidence
+from ztransport_bench.verdict.judged import Evidence
 
 EXPOSED = "with plaintext behind it"
 
@@ -90,7 +90,7 @@ def _under_load(evidence: Evidence, scene: Scene, clause: str) -> str:
         return f"{words.capitalised(clause)}."
     if scene.rate:
         return f"At {scene.rate:,.0f} {evidence.sweep.noun} a second, {clause}."
-    if concurrency := words.concurrency(scene):
+    if concurrency := scene_names.concurrency(scene):
         return f"With {concurrency}, {clause}."
     return f"At full load, {clause}."
 

@@ -89,19 +89,13 @@ def in_background(summary: Summary) -> str:
     return f" Much of it is in {_name_brokers(numbers)}." if numbers else ""
 
 
-def refusal(a: Summary, b: Summary) -> str:
-    """Explain why `compare` does not judge runs with different numbers of brokers; else empty."""
-    shared = {scene.workload for scene in a.scenes} & {scene.workload for scene in b.scenes}
-    for workload in sorted(shared):
-        brokers_a = recorded_cores.broker_count(a.manifest, workload)
-        brokers_b = recorded_cores.broker_count(b.manifest, workload)
-        if brokers_a != brokers_b:
-            noun = "brokers" if brokers_a > 1 else "broker"
-            return (
-                f"Nothing is judged, because A has {brokers_a} {noun} and B has {brokers_b}: "
-                "give both runs the same --brokers."
-            )
-    return ""
+def refusal(brokers_a: int, brokers_b: int) -> str:
+    """Explain why `compare` does not judge runs with different numbers of brokers."""
+    noun = "brokers" if brokers_a > 1 else "broker"
+    return (
+        f"Nothing is judged, because A has {brokers_a} {noun} and B has {brokers_b}: "
+        "give both runs the same --brokers."
+    )
 
 
 def _name_brokers(numbers: Sequence[int]) -> str:

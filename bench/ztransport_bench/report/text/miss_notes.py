@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from ztransport_bench.report.format import words
 from ztransport_bench.stats import missed_messages, terms
 from ztransport_bench.stats.statistics import Costs, Scene, Summary
-from ztransport_bench.verdict.decision import Evidence
+from ztransport_bench.verdict.judged import Evidence
 
 LOADS_MAX = 3
 """The most loads that get a sentence. A server that fails at every rate needs no list of all."""

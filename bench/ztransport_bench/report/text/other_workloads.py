@@ -19,7 +19,7 @@ from ztransport_bench.stats.sweep import (
     Sweep,
     paired,
 )
-from ztransport_bench.verdict.decision import Decision
+from ztransport_bench.verdict.judged import Judged
 
 PHRASES = {
     CLUSTER_DEEP: "with 1,024 in flight",
@@ -40,11 +40,11 @@ class _Outcome(NamedTuple):
     """If it loses, the clause that says so."""
 
 
-def sentences(summary: Summary, decision: Decision) -> list[str]:
+def sentences(summary: Summary, judged: Judged) -> list[str]:
     """Say where the advice also holds, where it does not, and which workload costs the most."""
-    sweep = decision._evidence.sweep
-    advised = recommendation_text.advised(decision)
-    chosen = _chosen_variants(advised, decision.first_hop)
+    sweep = judged.evidence.sweep
+    advised = recommendation_text.advised(judged)
+    chosen = _chosen_variants(advised, judged.first_hop)
     won_phrases = []
     doubts = []
     for workload, phrase in PHRASES.items():

@@ -20,7 +20,7 @@ from ztransport_bench.stats import terms
 from ztransport_bench.stats.intervals import TIE
 from ztransport_bench.stats.statistics import Summary
 from ztransport_bench.stats.sweep import CLUSTER_ECHO, MAIN_WORKLOADS, Sweep
-from ztransport_bench.verdict.decision import Choice, Decision, Evidence, rejected_share
+from ztransport_bench.verdict.judged import Choice, Evidence, Judged
 
 IF_EVERY_HOP = "If every hop must be encrypted"
 IF_PRIVATE = "If the network behind the gateway is private"
@@ -38,58 +38,58 @@ class Advice(NamedTuple):
     """The variants that are ruled out, and what else to measure."""
 
 
-def text(summary: Summary, decision: Decision) -> str:
+def text(summary: Summary, judged: Judged) -> str:
     """Format a decision as one paragraph."""
-    main, first_hop, remarks = advice_of(summary, decision)
+    main, first_hop, remarks = advice_of(summary, judged)
     return " ".join([*main, *first_hop, *remarks])
 
 
-def advice_of(summary: Summary, decision: Decision) -> Advice:
+def advice_of(summary: Summary, judged: Judged) -> Advice:
     """Word a decision about one rate, or about capacity."""
-    evidence = decision._evidence
-    if rejections := mostly_rejected_note(decision):
+    evidence = judged.evidence
+    if rejections := mostly_rejected_note(judged):
         main = [rejections]
         for variant in evidence.trials:
             main += sustained_load_notes.observed(evidence, variant)
         return Advice(main, [], [])
 
     if evidence.rate is None:
-        main = list(_capacity_sentences(decision))
+        main = list(_capacity_sentences(judged))
         # The table of a list of rates has each variant's reason.
-        remarks = list(ruled_out(decision)) if evidence.sweep._steps else []
+        remarks = list(ruled_out(judged)) if evidence.sweep._steps else []
     elif evidence.points:
-        main = list(_rate_sentences(decision))
-        remarks = list(ruled_out(decision))
+        main = list(_rate_sentences(judged))
+        remarks = list(ruled_out(judged))
     else:
         main = [_TOO_LITTLE]
         remarks = []
     if summary.background_share:
         remarks += sustained_load_notes.with_background(evidence)
-    if terms.Reason(terms.FEW_SAMPLES) in decision.inconclusive.values():
+    if terms.Reason(terms.FEW_SAMPLES) in judged.inconclusive.values():
         remarks.append(remedies.more_samples(summary.manifest))
-    remarks += some_rejections_note(decision)
+    remarks += some_rejections_note(judged)
     remarks += _how_to_measure(summary, evidence)
-    first_hop = list(_first_hop_sentences(decision))
-    if not private_verdict(decision):
+    first_hop = list(_first_hop_sentences(judged))
+    if not private_verdict(judged):
         return Advice([*main, *first_hop], [], remarks)
     return Advice(main, first_hop, remarks)
 
 
-def some_rejections_note(decision: Decision) -> Iterator[str]:
+def some_rejections_note(judged: Judged) -> Iterator[str]:
     """State the highest share of rejections at the stated rate, if there were any."""
-    scene = decision._evidence.sweep.stated
+    scene = judged.evidence.sweep.stated
     if scene is None:
         return
     if share := max((costs.rejected_share for costs in scene.costs), default=0):
         yield f"Up to {words.percent(share)} of the replies were rejections."
 
 
-def mostly_rejected_note(decision: Decision) -> str:
+def mostly_rejected_note(judged: Judged) -> str:
     """Say that the server accepted hardly anything, with the remedy; empty if it did its work."""
-    share = rejected_share(decision)
+    share = judged.rejected_share
     if share is None:
         return ""
-    evidence = decision._evidence
+    evidence = judged.evidence
     opening = f"{words.percent(share)} of the replies were rejections"
     if evidence.sweep.rejected_max is not None:
         return f"{opening}, which exceeds --rejected-max {100 * evidence.sweep.rejected_max:g}%."
@@ -112,31 +112,31 @@ def _is_mostly_shed(evidence: Evidence) -> bool:
     return 2 * shed > rejected
 
 
-def _capacity_sentences(decision: Decision) -> Iterator[str]:
-    evidence = decision._evidence
-    has_verdict = bool(decision.recommended) and not evidence.sweep.has_targets
-    if not decision.capacity:
+def _capacity_sentences(judged: Judged) -> Iterator[str]:
+    evidence = judged.evidence
+    has_verdict = bool(judged.recommended) and not evidence.sweep.has_targets
+    if not judged.capacity:
         yield _TOO_LITTLE
     if has_verdict:
-        yield verdict(decision)
+        yield verdict(judged)
     for variant in evidence.needing_load:
-        yield from capacity_text.planning(decision, variant)
-        yield from capacity_text.limit(decision, variant)
+        yield from capacity_text.planning(judged, variant)
+        yield from capacity_text.limit(judged, variant)
     if evidence.sweep._steps:
-        yield from capacity_text.shares(decision)
+        yield from capacity_text.shares(judged)
     elif has_verdict:
-        yield from _cost_sentences(decision)
+        yield from _cost_sentences(judged)
 
 
-def _rate_sentences(decision: Decision) -> Iterator[str]:
-    evidence = decision._evidence
+def _rate_sentences(judged: Judged) -> Iterator[str]:
+    evidence = judged.evidence
     sweep = evidence.sweep
-    if decision.recommended and not sweep.has_targets:
-        yield from _choice_sentences(decision)
+    if judged.recommended and not sweep.has_targets:
+        yield from _choice_sentences(judged)
         return
     load = f"{evidence.rate:,.0f} {sweep.noun} a second" if evidence.rate else "the load"
     load += capacity_text.within(sweep)
-    yield _targets_verdict(evidence, load) if sweep.has_targets else _no_choice(decision, load)
+    yield _targets_verdict(evidence, load) if sweep.has_targets else _no_choice(judged, load)
     for variant in sweep.candidates(list(evidence.trials)):
         if evidence.trials[variant].sustained:
             yield from sustained_load_notes.observed(evidence, variant)
@@ -149,49 +149,49 @@ def _rate_sentences(decision: Decision) -> Iterator[str]:
             break
 
 
-def _choice_sentences(decision: Decision) -> Iterator[str]:
+def _choice_sentences(judged: Judged) -> Iterator[str]:
     """Name the cheapest variant, with the evidence for its p99, and its cost."""
-    evidence = decision._evidence
+    evidence = judged.evidence
     sweep = evidence.sweep
     # Of several variants that tie, the one that had sustained load has the most to report.
-    tested = max(decision.recommended, key=lambda variant: bool(evidence.points[variant].unbroken))
+    tested = max(judged.recommended, key=lambda variant: bool(evidence.points[variant].unbroken))
     stated_rate = sweep.stated.rate if sweep.stated else None
-    yield verdict(decision)
+    yield verdict(judged)
     if evidence.rate != (stated_rate or 0):
         yield f"It carries {evidence.rate:,.0f} {sweep.noun} a second."
     of_p99 = []
-    if sweep.budget_s and decision.sustained_rate:
-        subject = "Its" if advised(decision) == (tested,) else f"With {words.way(tested)}, the"
+    if sweep.budget_s and judged.sustained_rate:
+        subject = "Its" if advised(judged) == (tested,) else f"With {words.way(tested)}, the"
         of_p99.append(f"{subject} p99 stays within {words.duration(1e6 * sweep.budget_s)}.")
     of_p99 += sustained_load_notes.observed(evidence, tested)
     of_p99 += sustained_load_notes.caveat(evidence, tested)
     yield from of_p99
-    yield from _cost_sentences(decision, follows_verdict=not of_p99)
+    yield from _cost_sentences(judged, follows_verdict=not of_p99)
 
 
-def _cost_sentences(decision: Decision, *, follows_verdict: bool = False) -> list[str]:
-    evidence = decision._evidence
-    chosen, *others = advised(decision)
+def _cost_sentences(judged: Judged, *, follows_verdict: bool = False) -> list[str]:
+    evidence = judged.evidence
+    chosen, *others = advised(judged)
     subject = "it" if follows_verdict and not others else cpu_costs.name(evidence.sweep, chosen)
     return cpu_costs.sentences(evidence, chosen, subject)
 
 
-def advised(decision: Decision) -> tuple[str, ...]:
+def advised(judged: Judged) -> tuple[str, ...]:
     """Return the variants to use. If only those for the first hop fit, that is the one choice."""
-    is_exposed = any(map(decision._evidence.sweep.has_plaintext_inside, decision.recommended))
-    if is_exposed and decision.first_hop:
-        return decision.first_hop
-    return decision.recommended
+    is_exposed = any(map(judged.evidence.sweep.has_plaintext_inside, judged.recommended))
+    if is_exposed and judged.first_hop:
+        return judged.first_hop
+    return judged.recommended
 
 
-def verdict(decision: Decision) -> str:
+def verdict(judged: Judged) -> str:
     """Name the variants to use, of which there must be one."""
-    evidence = decision._evidence
+    evidence = judged.evidence
     sweep = evidence.sweep
-    variants = advised(decision)
+    variants = advised(judged)
     names = " or ".join(map(words.named, variants))
     if sweep.is_cluster and sweep.has_plaintext_inside(variants[0]):
-        choice = evidence.first_hop if decision.first_hop else evidence.choice
+        choice = evidence.first_hop if judged.first_hop else evidence.choice
         separator = ", " if len(variants) > 1 else " "
         return _sentence(sweep, f"use {names}{separator}{cpu_costs.EXPOSED}", variants, choice)
     if sweep.has_two_choices:
@@ -205,15 +205,15 @@ def verdict(decision: Decision) -> str:
     return _sentence(sweep, advice, variants, evidence.choice)
 
 
-def private_verdict(decision: Decision) -> str:
+def private_verdict(judged: Judged) -> str:
     """Name the choice for the first hop; empty if there is none, or if `verdict` has named it."""
-    variants = decision.first_hop
-    if variants in ((), advised(decision)):
+    variants = judged.first_hop
+    if variants in ((), advised(judged)):
         return ""
     advice = f"use {' or '.join(map(words.named, variants))}"
     if variants == (GATEWAY_TLS,):
         advice = "end TLS in the gateway"
-    evidence = decision._evidence
+    evidence = judged.evidence
     return _sentence(evidence.sweep, advice, variants, evidence.first_hop, IF_PRIVATE)
 
 
@@ -235,26 +235,26 @@ def _sentence(
     return f"{words.capitalised(advice)}."
 
 
-def _first_hop_sentences(decision: Decision) -> Iterator[str]:
+def _first_hop_sentences(judged: Judged) -> Iterator[str]:
     """Give the choice for a private network behind the gateway, with what its variants cost."""
-    evidence = decision._evidence
-    if advice := private_verdict(decision):
+    evidence = judged.evidence
+    if advice := private_verdict(judged):
         yield advice
-        chosen = decision.first_hop[0]
-        subject = "that" if len(decision.first_hop) == 1 else words.named(chosen)
-        follows_cost = bool(decision.recommended) and evidence.rate is not None
-        is_brief = follows_cost and bool(_cost_sentences(decision))
+        chosen = judged.first_hop[0]
+        subject = "that" if len(judged.first_hop) == 1 else words.named(chosen)
+        follows_cost = bool(judged.recommended) and evidence.rate is not None
+        is_brief = follows_cost and bool(_cost_sentences(judged))
         yield from cpu_costs.sentences(evidence, chosen, subject, is_brief=is_brief)
-    yield from unchecked_first_hop(decision)
+    yield from unchecked_first_hop(judged)
 
 
-def unchecked_first_hop(decision: Decision) -> Iterator[str]:
+def unchecked_first_hop(judged: Judged) -> Iterator[str]:
     """Say that a budget was tested only in short windows for the choice for the first hop."""
-    evidence = decision._evidence
-    if not evidence.sweep.budget_s or decision.first_hop in ((), decision.recommended):
+    evidence = judged.evidence
+    if not evidence.sweep.budget_s or judged.first_hop in ((), judged.recommended):
         return
-    if not any(evidence.trials[variant].sustained_rate for variant in decision.first_hop):
-        variant = decision.first_hop[0]
+    if not any(evidence.trials[variant].sustained_rate for variant in judged.first_hop):
+        variant = judged.first_hop[0]
         name = words.named(variant)
         yield f"Short windows can hide a pause: to test {name}, give --variant {variant}."
 
@@ -275,9 +275,9 @@ def _targets_verdict(evidence: Evidence, load: str) -> str:
     return f"Use {' or '.join(names)}: {subject} carries {load}."
 
 
-def _no_choice(decision: Decision, load: str) -> str:
-    evidence = decision._evidence
-    kind = "variant that encrypts every hop" if decision.first_hop else "encrypted variant"
+def _no_choice(judged: Judged, load: str) -> str:
+    evidence = judged.evidence
+    kind = "variant that encrypts every hop" if judged.first_hop else "encrypted variant"
     if not any(point.is_encrypted for point in evidence.points.values()):
         return "No recommendation: no encrypted variant was measured."
     candidates = evidence.sweep.candidates(list(evidence.points))
@@ -293,13 +293,13 @@ def _no_choice(decision: Decision, load: str) -> str:
     )
 
 
-def ruled_out(decision: Decision) -> Iterator[str]:
+def ruled_out(judged: Judged) -> Iterator[str]:
     """Name the variants that may not carry the load, and those that do not, with the reasons."""
-    evidence = decision._evidence
-    inconclusive = {**decision.inconclusive, **evidence.advisory_inconclusive}
+    evidence = judged.evidence
+    inconclusive = {**judged.inconclusive, **evidence.advisory_inconclusive}
     if names := _with_reasons(evidence, inconclusive):
         yield f"Inconclusive for {names}."
-    if names := _with_reasons(evidence, {**decision.ruled_out, **evidence.advisory_ruled_out}):
+    if names := _with_reasons(evidence, {**judged.ruled_out, **evidence.advisory_ruled_out}):
         yield f"Ruled out: {names}."
 
 

@@ -12,10 +12,12 @@ from ztransport_bench.report.format import words
 from ztransport_bench.report.tables import summary_tables
 from ztransport_bench.report.tables.summary_tables import IsReady, Section, always_ready
 from ztransport_bench.report.text import recommendation_text
+from ztransport_bench.result import Result
+from ztransport_bench.stats import scene_names
 from ztransport_bench.stats import statistics as st
-from ztransport_bench.stats.size_groups import Size, Sweeps, split_by_size
+from ztransport_bench.stats.size_groups import Size, Sweeps
 from ztransport_bench.stats.statistics import Scene, Summary
-from ztransport_bench.verdict.decision import Decision, decide
+from ztransport_bench.verdict.judged import Judged
 
 
 def size_name(size: int) -> str:
@@ -27,7 +29,7 @@ def title(sizes: Sweeps) -> str:
     """Name the workload with its range of sizes."""
     for size, sweep in sizes.items():
         if sweep.variants:
-            workload = words.IN_FLIGHT.sub("", sweep.title)
+            workload = scene_names.IN_FLIGHT.sub("", sweep.title)
             return workload.replace(size_name(size), span(list(sizes)), 1)
     return sizes[min(sizes)].title
 
@@ -39,25 +41,25 @@ def span(sizes: Sequence[int]) -> str:
     return first if first == last else f"{first} to {last}"
 
 
-def advice(summary: Summary, rate: float | None = None, budget_s: float | None = None) -> str:
+def advice(result: Result) -> str:
     """Give the recommendation for each range of sizes that share one."""
-    return " ".join(lines(summary, rate, budget_s))
+    return " ".join(lines(result))
 
 
-def lines(summary: Summary, rate: float | None = None, budget_s: float | None = None) -> list[str]:
+def lines(result: Result) -> list[str]:
     """Give the advice as one line for each range: failures, doubts, choices, and then remarks."""
     decisions = {}
     verdicts = {}
     ranks = {}
-    for size, part in split_by_size(summary).items():
-        decisions[size] = decide(part, rate, budget_s)
-        verdicts[size] = _verdict(part, decisions[size])
-        ranks[verdicts[size]] = _rank(decisions[size])
+    for size, part in result.sizes.items():
+        decisions[size] = part.main
+        verdicts[size] = _verdict(part.summary, part.main)
+        ranks[verdicts[size]] = _rank(part.main)
     ranges = sorted(by_range(verdicts), key=lambda where_and_text: ranks[where_and_text[1]])
-    ranges += by_range({size: _first_hop(decision) for size, decision in decisions.items()})
+    ranges += by_range({size: _first_hop(judged) for size, judged in decisions.items()})
 
     ranges_by_remark = defaultdict[str, list[str]](list)
-    for where, text in by_range({size: _remarks(decision) for size, decision in decisions.items()}):
+    for where, text in by_range({size: _remarks(judged) for size, judged in decisions.items()}):
         ranges_by_remark[text].append(where)
     for text, places in ranges_by_remark.items():
         ranges.append((words.listed(places), text))
@@ -73,11 +75,11 @@ def lines(summary: Summary, rate: float | None = None, budget_s: float | None = 
     return sentences
 
 
-def _rank(decision: Decision) -> int:
+def _rank(judged: Judged) -> int:
     """Order failures before doubts, and those before choices."""
-    if decision.recommended:
+    if judged.recommended:
         return 2
-    return 1 if decision.inconclusive else 0
+    return 1 if judged.inconclusive else 0
 
 
 def by_range(texts: Mapping[int, str]) -> Iterator[tuple[str, str]]:
@@ -89,36 +91,36 @@ def by_range(texts: Mapping[int, str]) -> Iterator[tuple[str, str]]:
             yield f"{preposition} {span(sizes)}", text
 
 
-def _verdict(summary: Summary, decision: Decision) -> str:
-    if not decision.recommended:
-        return recommendation_text.text(summary, decision)
-    verdict = recommendation_text.verdict(decision)
-    budget_s = decision._evidence.sweep.budget_s
+def _verdict(summary: Summary, judged: Judged) -> str:
+    if not judged.recommended:
+        return recommendation_text.text(summary, judged)
+    verdict = recommendation_text.verdict(judged)
+    budget_s = judged.evidence.sweep.budget_s
     if not budget_s:
         return verdict
     load = "in short windows"
-    if decision.sustained_rate and recommendation_text.advised(decision) == decision.recommended:
+    if judged.sustained_rate and recommendation_text.advised(judged) == judged.recommended:
         load = "under sustained load"
     return f"{verdict} The p99 was within {words.duration(1e6 * budget_s)} {load}."
 
 
-def _first_hop(decision: Decision) -> str:
+def _first_hop(judged: Judged) -> str:
     """Give the choice for the first hop. Without a recommendation, the verdict has it already."""
-    if not decision.recommended:
+    if not judged.recommended:
         return ""
-    verdict = recommendation_text.private_verdict(decision)
-    return " ".join([verdict, *recommendation_text.unchecked_first_hop(decision)]).strip()
+    verdict = recommendation_text.private_verdict(judged)
+    return " ".join([verdict, *recommendation_text.unchecked_first_hop(judged)]).strip()
 
 
-def _remarks(decision: Decision) -> str:
+def _remarks(judged: Judged) -> str:
     """Qualify a recommendation. Without one, the verdict has all its reasons."""
-    if not decision.recommended:
+    if not judged.recommended:
         return ""
-    reasons = recommendation_text.ruled_out(decision)
-    return " ".join([*reasons, *recommendation_text.some_rejections_note(decision)])
+    reasons = recommendation_text.ruled_out(judged)
+    return " ".join([*reasons, *recommendation_text.some_rejections_note(judged)])
 
 
-def _gaps(decisions: Mapping[int, Decision]) -> Iterator[str]:
+def _gaps(decisions: Mapping[int, Judged]) -> Iterator[str]:
     """Name the neighbouring sizes that have no choice in common."""
     for (smaller, below), (larger, above) in pairwise(decisions.items()):
         differs_on_every_hop = _are_disjoint(below.recommended, above.recommended)
@@ -152,7 +154,7 @@ def scenes(sizes: Sweeps, metric: str) -> dict[int, Scene]:
 
 def load(scene: Scene) -> str:
     """Name a size's load. Large messages may get a lower one than small ones."""
-    return f"{scene.rate:,.0f}/s" if scene.rate else words.concurrency(scene)
+    return f"{scene.rate:,.0f}/s" if scene.rate else scene_names.concurrency(scene)
 
 
 def scenes_by_title(sizes: Sweeps, metric: str) -> dict[str, Scene]:

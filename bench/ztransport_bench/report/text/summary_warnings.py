@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from ztransport_bench.report.format import words
 from ztransport_bench.report.tables import workload_tables
 from ztransport_bench.report.text import size_tables
-from ztransport_bench.stats import metrics, size_groups, terms
+from ztransport_bench.stats import metrics, scene_names, size_groups, terms
 from ztransport_bench.stats.statistics import Costs, Scene, Summary
 from ztransport_bench.stats.sweep import main_sweep
 
@@ -127,7 +127,7 @@ def _merged_sentences(summary: Summary, facts: Sequence[tuple[str, Scene, str]])
 
 def _load_name(summary: Summary, scene: Scene) -> str:
     """Name a load, with its workload or size unless that is the summary's main one."""
-    load = f"at {words.concurrency(scene) or 'full load'}"
+    load = f"at {scene_names.concurrency(scene) or 'full load'}"
     if scene.rate:
         load = f"at {scene.rate:,.0f}/s"
     for size, sweep in size_groups.sweeps_by_size(summary).items():

@@ -9,7 +9,7 @@ from ztransport_bench.report.format import words
 from ztransport_bench.stats import terms
 from ztransport_bench.stats.sweep import Sweep
 from ztransport_bench.stats.tails import Tail
-from ztransport_bench.verdict.decision import Evidence
+from ztransport_bench.verdict.judged import Evidence
 
 CUT = "Send a folder of files, which may repeat, or lower the rate."
 """The remedy for a sustained load that was shortened so that its messages fit in memory."""

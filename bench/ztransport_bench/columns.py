@@ -5,19 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 from itertools import compress
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
-from ztransport_bench.record import Record, Run, histograms, open_run
+from ztransport_bench.record import Record, Run, histograms
+from ztransport_bench.result import Result, evaluate
 from ztransport_bench.stats import staircase_steps, tails
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
-from ztransport_bench.stats.sweep import main_sweep
 
-__all__ = ["Runs", "load"]
+__all__ = ["Runs"]
 
 Column = npt.NDArray[Any]
 NAMES = ("block", "order", "generation", "variant", "workload", "load", "valid")
@@ -44,11 +43,11 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     NaN. `run.windows` has the windows as they are stored.
     """
 
-    def __init__(self, run: Run, summary: Summary, columns: Mapping[str, Column] | None) -> None:
+    def __init__(self, result: Result, columns: Mapping[str, Column] | None = None) -> None:
         """Wrap columns; None computes them. To read a stored run, use `load`."""
-        super().__init__(_compute_columns(run, summary) if columns is None else columns)
-        self.run = run
-        self._summary = summary
+        super().__init__(_compute_columns(result) if columns is None else columns)
+        self.run = result.run
+        self._result = result
         self._whole: Mapping[str, Column] = dict(self)
         self._conditions: list[tuple[str, object]] = []
         """The arguments of the calls of `where` that have selected these rows from `_whole`."""
@@ -64,30 +63,30 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     @property
     def rate(self) -> float | None:
         """The offered rate at which the answer compares costs: your `--rate`, if you gave one."""
-        stated = main_sweep(self._summary).stated
+        stated = self._result.sweep.stated
         return stated.rate if stated else None
 
     @property
     def p99_ms(self) -> float | None:
         """The run's latency budget, `--p99`, in milliseconds."""
-        budget_s: float | None = self.run.manifest.get("p99_budget_s")
+        budget_s = self._result.sweep.budget_s
         return None if budget_s is None else 1e3 * budget_s
 
     def where(self, **equal: object) -> Runs:
         """Select the rows with the given column values: `where(variant="tls", counts=True)`."""
         kept = _matches(self, list(equal.items()))
-        part = Runs(self.run, self._summary, {name: column[kept] for name, column in self.items()})
+        part = Runs(self._result, {name: column[kept] for name, column in self.items()})
         part._whole = self._whole
         part._conditions = [*self._conditions, *equal.items()]
         return part
 
-    def _selected_summary(self) -> Summary:
-        """Summarise the selected windows, with those of the results that they are compared with."""
+    def _selected_result(self) -> Result:
+        """Evaluate the selected windows, with those of the results that they are compared with."""
         within = [(name, wanted) for name, wanted in self._conditions if name not in _RESULT_KEYS]
         if not within:
-            return self._summary
+            return self._result
         windows = compress(_windows_of(self.run), _matches(self._whole, within))
-        return st.summarise(replace(self.run, windows=list(windows)))
+        return evaluate(replace(self.run, windows=list(windows)))
 
     def _has_result(self, result: Mapping[str, object]) -> bool:
         """Whether a selected window belongs to a row of `results`. A closed loop has no rate."""
@@ -96,13 +95,7 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
 
     def summary(self) -> Summary:
         """The whole run's statistics, with confidence intervals and significance verdicts."""
-        return self._summary
-
-
-def load(path: Path | str) -> Runs:
-    """Load a stored benchmark run as a table of numpy columns. Raises BenchError."""
-    run = open_run(Path(path))
-    return Runs(run, st.summarise(run), None)
+        return self._result.summary
 
 
 def _matches(columns: Mapping[str, Column], conditions: list[tuple[str, object]]) -> Column:
@@ -120,9 +113,10 @@ def _windows_of(run: Run) -> list[Record]:
     return [*st.measured(run), *steps, *sustained_loads]
 
 
-def _compute_columns(run: Run, summary: Summary) -> dict[str, Column]:
-    scenes = {(scene.workload, scene.load, scene.rate): scene for scene in summary.scenes}
-    rows = [_build_row(window, scenes.get(st.scene_key(window))) for window in _windows_of(run)]
+def _compute_columns(result: Result) -> dict[str, Column]:
+    scenes = {(scene.workload, scene.load, scene.rate): scene for scene in result.summary.scenes}
+    windows = _windows_of(result.run)
+    rows = [_build_row(window, scenes.get(st.scene_key(window))) for window in windows]
     names = list(rows[0]) if rows else NAMES
     columns = {}
     for name in names:

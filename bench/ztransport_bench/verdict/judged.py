@@ -1,0 +1,109 @@
+"""What the rules conclude, and the facts with which the reports explain it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field, fields
+from typing import Any
+
+from ztransport_bench.stats.sweep import Sweep
+from ztransport_bench.stats.terms import Reason
+from ztransport_bench.verdict.capacity_rules import Capacity
+from ztransport_bench.verdict.choice_rules import Choice
+from ztransport_bench.verdict.rate_rules import Point
+from ztransport_bench.verdict.rate_trials import Trials
+
+__all__ = ["Capacity", "Choice", "Decision", "Evidence", "Judged", "Point", "as_json"]
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """A run's conclusion. Its mappings are by variant.
+
+    `recommended` has the variant to use, several if they tie, and none if none is shown to fit.
+
+    `ruled_out` has each encrypted variant that failed, and each that works but lost to a better
+    one. `inconclusive` has those for which the run cannot tell. Mutual TLS is in neither if it fits
+    too and TLS is recommended.
+
+    `capacity` is empty unless the run asks how much load fits. `sustained_rate` is the rate to plan
+    with: the recommended variant met the budget there under sustained load.
+
+    In a cluster, `recommended` encrypts every hop if any such variant fits. `first_hop` is the
+    choice if the network behind the gateway is private: the cheapest variant that encrypts only the
+    first hop and fits. It is empty if the run cannot tell, or did not measure `gateway-tls`. That
+    variant is in none of `recommended`, `ruled_out` and `inconclusive` unless the run named it.
+
+    With `--sizes`, a variant is recommended only if it is at every size, and is ruled out if it
+    failed at any.
+    """
+
+    recommended: tuple[str, ...]
+    ruled_out: Mapping[str, Reason]
+    inconclusive: Mapping[str, Reason]
+    capacity: Mapping[str, Capacity]
+    sustained_rate: float | None
+    first_hop: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What a decision rests on. Its mappings are by variant."""
+
+    sweep: Sweep
+    """The results, with the budget that was applied, and the rate at which costs are compared."""
+    trials: Mapping[str, Trials]
+    choice: Choice
+    able: Sequence[str]
+    """The variants among which CPU time decided."""
+    rate: float | None = None
+    """The rate in question, or 0 without one; None if the question is how much load fits."""
+    is_offered: bool = True
+    """Whether that rate lies within those that were offered."""
+    points: Mapping[str, Point] = field(default_factory=dict)
+    statuses: Mapping[str, str] = field(default_factory=dict)
+    """Whether each point is within the budget, over it or inconclusive."""
+    findings: Mapping[str, str] = field(default_factory=dict)
+    """The finding for each share of capacity that a staircase gave."""
+    first_hop: Choice = field(default_factory=Choice)
+    """The choice among the variants that encrypt only the first hop."""
+    advisory_ruled_out: Mapping[str, Reason] = field(default_factory=dict)
+    advisory_inconclusive: Mapping[str, Reason] = field(default_factory=dict)
+    """The reasons against advisory variants, which a decision's own mappings leave out."""
+    shortfall: tuple[str, float] | None = None
+    """If no variant carries the rate: the one that reached the most, and that throughput."""
+    rejected_share: float | None = None
+    """If all variants reject too many messages: the least of their shares."""
+    needing_load: Sequence[str] = ()
+    """The variants whose sustained load the answer needs."""
+    to_sustain: Sequence[tuple[str, float]] = ()
+    """The variants and rates that still lack that load, in the order to measure them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Judged(Decision):
+    """A decision with its evidence."""
+
+    evidence: Evidence = field(kw_only=True, repr=False, compare=False)
+
+    @property
+    def decision(self) -> Decision:
+        """The decision alone, as users get it."""
+        return Decision(**{item.name: getattr(self, item.name) for item in fields(Decision)})
+
+    @property
+    def rejected_share(self) -> float | None:
+        """The share of rejections if they are why nothing is recommended; otherwise None."""
+        return None if self.recommended else self.evidence.rejected_share
+
+
+def as_json(decision: Decision) -> dict[str, Any]:
+    """Return a decision as dictionaries and lists."""
+    return {
+        "recommended": list(decision.recommended),
+        "ruled_out": {name: asdict(reason) for name, reason in decision.ruled_out.items()},
+        "inconclusive": {name: asdict(reason) for name, reason in decision.inconclusive.items()},
+        "capacity": {name: asdict(capacity) for name, capacity in decision.capacity.items()},
+        "sustained_rate": decision.sustained_rate,
+        "first_hop": list(decision.first_hop),
+    }
