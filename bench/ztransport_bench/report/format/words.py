@@ -1,13 +1,13 @@
-"""Formats variant names, numbers, ratios and plain-text tables for reports."""
+"""Formats variant names, numbers, ratios and paragraphs for reports."""
 
 from __future__ import annotations
 
 import math
 import re
 import textwrap
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from itertools import groupby, islice, zip_longest
+from itertools import groupby
 from typing import NamedTuple
 
 from ztransport.cli._terminal import printable
@@ -20,7 +20,6 @@ from ztransport_bench.stats.statistics import Comparison, Costs, Scene
 __all__ = [
     "WIDTH",
     "Grid",
-    "aligned",
     "bounds",
     "brief_change",
     "brief_way",
@@ -32,7 +31,6 @@ __all__ = [
     "found",
     "listed",
     "marked",
-    "narrowed",
     "noise",
     "percent",
     "proxy",
@@ -48,12 +46,6 @@ __all__ = [
 ]
 
 WIDTH = 80
-NAME_WIDTH_MIN = 16
-_FIRST_WIDTH_MIN = 8
-_CELL_WIDTHS = {"p50": 6, "p90": 6, "p99": 9}
-"""The usual width of the cells that are wider than their heading."""
-_NOTICES = ("state", "budget", "rejected", "failed", "unfinished")
-"""The columns that have no usual width, and count with that of their widest cell."""
 UNKNOWN = "-"
 RANGE_FACTOR = 2.0
 """A time whose interval spans more than this factor is shown as that range."""
@@ -97,118 +89,6 @@ def spans(grid: Grid) -> list[tuple[str, int]]:
     if not any(choices):
         return []
     return [(choice, len(list(columns))) for choice, columns in groupby(choices)]
-
-
-def _padded_headers(grid: Grid) -> list[str]:
-    """Return the headers. A choice's only column is widened, so that the choice fits above it."""
-    headers = list(grid.headers)
-    column = 0
-    for choice, column_count in spans(grid):
-        if column_count == 1:
-            headers[column] = headers[column].rjust(len(choice))
-        column += column_count
-    return headers
-
-
-def aligned(grid: Grid) -> list[str]:
-    """Format a table without borders: the first column left-aligned, the others right-aligned.
-
-    A table wider than `WIDTH` loses the spaces before its percent signs, and then one space between
-    columns. If even that is not enough, a long name goes above its figures, and the table keeps all
-    spaces if they leave the first column `NAME_WIDTH_MIN`. As a last resort, wide cells wrap.
-    """
-    rows = [list(map(printable, row)) for row in (_padded_headers(grid), *grid.rows)]
-    rows, gap = _choose_spacing(rows)
-    if _figures_width(rows, gap) + gap + _FIRST_WIDTH_MIN > WIDTH:
-        rows = [part for row in rows for part in _wrap_cells(row)]
-
-    name_width, *figure_widths = _column_widths(rows)
-    room_for_names = WIDTH - sum(width + gap for width in figure_widths)
-    name_width = max(_FIRST_WIDTH_MIN, min(name_width, room_for_names))
-
-    lines = []
-    if choices := spans(grid):
-        lines.append(_choices_line(choices, [name_width, *figure_widths], gap))
-    for name, *cells in rows:
-        if len(name) <= name_width:
-            first_cell = name
-        else:
-            lines += wrapped(name)
-            first_cell = ""
-        padded = [first_cell.ljust(name_width), *map(str.rjust, cells, figure_widths)]
-        lines.append((" " * gap).join(padded).rstrip())
-    return lines
-
-
-def _choose_spacing(rows: list[list[str]]) -> tuple[list[list[str]], int]:
-    """Return the rows with as many spaces as fit, and the gap between their columns."""
-    tight_rows = []
-    for name, *cells in rows:
-        tight_rows.append([name, *(cell.replace(" %", "%") for cell in cells)])
-    for layout, gap in ((rows, 2), (tight_rows, 2), (tight_rows, 1)):
-        if _width(layout, gap) <= WIDTH:
-            return layout, gap
-    # Nothing fits, so long names will get lines of their own.
-    if _figures_width(rows, 2) + 2 + NAME_WIDTH_MIN <= WIDTH:
-        return rows, 2
-    return tight_rows, 1
-
-
-def _choices_line(choices: Sequence[tuple[str, int]], widths: Sequence[int], gap: int) -> str:
-    """Format the line that names the choice above each group of columns."""
-    remaining_widths = iter(widths)
-    cells = []
-    for choice, column_count in choices:
-        width = sum(islice(remaining_widths, column_count)) + gap * (column_count - 1)
-        has_room_for_dashes = len(choice) <= width - 4
-        if choice and has_room_for_dashes:
-            cells.append(f" {choice} ".center(width, "-"))
-        else:
-            cells.append(choice[:width].rjust(width))
-    return (" " * gap).join(cells).rstrip()
-
-
-def _wrap_cells(row: Sequence[str]) -> Iterator[list[str]]:
-    """Spread a row over several lines, with an equal width for each of its figures."""
-    name, *cells = row
-    width = (WIDTH - _FIRST_WIDTH_MIN) // len(cells) - 1
-    wrapped_cells = (textwrap.wrap(cell, width, break_long_words=False) for cell in cells)
-    return map(list, zip_longest([name], *wrapped_cells, fillvalue=""))
-
-
-def _column_widths(rows: Sequence[Sequence[str]]) -> list[int]:
-    return [max(map(len, column)) for column in zip(*rows, strict=True)]
-
-
-def _width(rows: Sequence[Sequence[str]], gap: int) -> int:
-    return sum(width + gap for width in _column_widths(rows)) - gap
-
-
-def _figures_width(rows: Sequence[Sequence[str]], gap: int) -> int:
-    """Return the width of a table without its first column."""
-    return _width([row[1:] for row in rows], gap)
-
-
-def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
-    """Drop the `optional` columns, in order, until the table fits `WIDTH`.
-
-    Figures count with their usual width, so that noise never decides which columns appear.
-    """
-    columns = list(zip(grid.headers, *grid.rows, strict=True))
-    for header in optional:
-        names, *figure_columns = columns
-        width = max(map(len, names)) + sum(2 + _usual_width(column) for column in figure_columns)
-        if width > WIDTH:
-            columns = [column for column in columns if column[0] != header]
-    headers, *rows = map(list, zip(*columns, strict=True))
-    return Grid(headers, rows)
-
-
-def _usual_width(column: Sequence[str]) -> int:
-    header = column[0]
-    if header in _NOTICES:
-        return max(map(len, column))
-    return _CELL_WIDTHS.get(header, len(header))
 
 
 def wrapped(text: str, indent: str = "") -> list[str]:
