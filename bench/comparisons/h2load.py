@@ -246,7 +246,7 @@ def main(
 ) -> None:
     """Measure, or load stored results, and print their table; exit with the reason on failure.
 
-    With `mark`, a new record also holds its table, for `bench update-docs` to copy to that mark.
+    With `mark`, a new record also holds its table, for `make figures` to copy to that mark.
     """
     try:
         results = (

@@ -1,4 +1,4 @@
-"""`ztransport bench update-docs RECORD...`: write the records' figures into the documentation.
+"""`make figures RECORD=...`: write the records' figures into the documentation.
 
 A record is a run's folder, or a comparison's JSON file. The text between two marks in README.md
 and docs is replaced, and the charts are redrawn. A test compares that text with the record that the
@@ -419,7 +419,7 @@ def _write(page: Path, written: str) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Regenerate the documentation's sections and charts from records."""
-    parser = argparse.ArgumentParser("ztransport bench update-docs", description=__doc__)
+    parser = argparse.ArgumentParser("python -m publish.update_docs", description=__doc__)
     parser.add_argument(
         "record", type=Path, nargs="+", help="a run's folder, or a comparison's JSON file"
     )

@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from ztransport_bench._lazy import public
 from ztransport_bench.record import Record, Run, histograms
 from ztransport_bench.result import Result, evaluate
 from ztransport_bench.stats import staircase_steps, tails
@@ -31,6 +32,7 @@ _RESULT_KEYS = {
 """The columns whose values all windows of one result share, with their names in a result."""
 
 
+@public
 class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     """A run's windows as numpy columns of equal length, by column name.
 

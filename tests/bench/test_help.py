@@ -2,6 +2,7 @@
 
 import dataclasses
 import re
+import sys
 
 import pytest
 
@@ -32,6 +33,14 @@ def test_only_help_all_lists_the_maintainers_commands(capsys):
         return set(re.findall(r"^  (\S+)", listed, re.MULTILINE))
 
     assert commands("--help-all") - commands("--help") == set(PROGRAMS)
+
+
+def test_a_comparison_outside_a_checkout_says_where_it_runs(capsys, monkeypatch):
+    monkeypatch.setitem(sys.modules, "comparisons", None)
+    assert main(["grpc"]) == MISTAKE
+    assert (
+        "in a checkout of ztransport, run make compare NAME=grpc_calls" in capsys.readouterr().err
+    )
 
 
 def test_help_all_describes_every_option_under_a_heading(capsys, monkeypatch):

@@ -45,7 +45,7 @@ class Checks:
         self.add(Finding(text))
 
     def table(self, mark: str, table: str, caption: str, **raw: object) -> None:
-        """Report a Markdown table for `bench update-docs` to copy to the mark `<!-- MARK: … -->`.
+        """Report a Markdown table for `make figures` to copy to the mark `<!-- MARK: … -->`.
 
         `raw` holds the measurements behind the table. Tests that name the same mark add rows.
         """

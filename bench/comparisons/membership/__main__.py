@@ -1,4 +1,4 @@
-"""`ztransport bench membership`: compare ztransport's membership with kinship's.
+"""`make compare NAME=membership`: compare ztransport's membership with kinship's.
 
 All groups with the same packet loss run at once, each in its own network namespace: about three
 minutes per loss rate, nine in all. --run starts or resumes a record; without it, the newest
@@ -31,7 +31,7 @@ BETWEEN_SECONDS = 5.0
 
 
 def _arguments(given: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="ztransport bench membership", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m comparisons.membership", description=__doc__)
     parser.add_argument(
         "--run", type=Path, metavar="RECORD", help="measure what RECORD lacks, and write it there"
     )

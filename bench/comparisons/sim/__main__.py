@@ -1,4 +1,4 @@
-"""`ztransport bench sim`: show the committed simulation record, or measure with --run."""
+"""`make compare NAME=sim`: show the committed simulation record, or measure with --run."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ CELL_SECONDS_MAX = 7_200
 # These experiments measure real time, so other load affects them. The rest use virtual time.
 WALL_CLOCK = ("codec", "speed")
 KIND = "gossip-sim"
-COMMAND = ["ztransport", "bench", "sim", "--run"]
+COMMAND = ["python", "-m", "comparisons.sim", "--run"]
 
 
 def _arguments(given: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="ztransport bench sim", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m comparisons.sim", description=__doc__)
     parser.add_argument(
         "--run", type=Path, metavar="RECORD", help="measure what RECORD lacks, and write it there"
     )

@@ -15,6 +15,7 @@ import signal
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
@@ -49,9 +50,6 @@ PROGRAMS = {
     "contenders": ("comparisons.contenders", "Measure ztransport against other transports."),
     "grpc": ("comparisons.grpc_calls", "Measure the gRPC server against grpc.aio."),
     "zeebe": ("comparisons.zeebe", "Measure ztransport against Zeebe's messaging."),
-    "membership": ("comparisons.membership", "Compare the membership protocol with another."),
-    "sim": ("comparisons.sim", "Simulate the membership protocol in large clusters."),
-    "update-docs": ("publish.update_docs", "Write a record's figures into the documentation."),
 }
 """The subcommands that run a separate program of a checkout, which parses its own
 arguments. Each maps to its module and help text. Only `--help-all` lists them.
@@ -548,6 +546,11 @@ def _add_program(name: str, module: str, text: str) -> None:
 
     @app.command(name, help=text, hidden=True, context_settings=pass_through)
     def _program(context: typer.Context) -> None:
+        if find_spec(module.partition(".")[0]) is None:
+            raise BenchError(
+                f"bench {name} is not part of the installed package: in a checkout of ztransport, "
+                f"run make compare NAME={module.rpartition('.')[2]}"
+            )
         os.execv(sys.executable, [sys.executable, "-m", module, *context.args])
 
 

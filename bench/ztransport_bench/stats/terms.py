@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from ztransport_bench._lazy import public
+
 # The state of a result. `OVERLOADED` is also a cause.
 CARRIED = "carried"
 SATURATED = "saturated"
@@ -55,6 +57,7 @@ RIVAL_UNSURE = "a cheaper variant may fit"
 BY_SIZE = "depends on the size"
 
 
+@public
 @dataclass(frozen=True, slots=True)
 class Reason:
     """A `cause`, such as "overloaded" or "p99", and the `figures` that show it.

@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from ztransport_bench._lazy import public
 from ztransport_bench.stats import intervals, staircase_steps, terms
 from ztransport_bench.stats.sweep import Sweep
 from ztransport_bench.stats.terms import Reason
 from ztransport_bench.verdict.rate_trials import Trials
 
 
+@public
 @dataclass(frozen=True, slots=True)
 class Capacity:
     """A variant's capacity in short windows. It compares variants, and promises no p99.

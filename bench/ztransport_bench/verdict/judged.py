@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
+from ztransport_bench._lazy import public
 from ztransport_bench.stats.sweep import Sweep
 from ztransport_bench.stats.terms import Reason
 from ztransport_bench.verdict.capacity_rules import Capacity
@@ -16,6 +17,7 @@ from ztransport_bench.verdict.rate_trials import Trials
 __all__ = ["Capacity", "Choice", "Decision", "Evidence", "Judged", "Point", "as_json"]
 
 
+@public
 @dataclass(frozen=True, slots=True)
 class Decision:
     """A run's conclusion. Its mappings are by variant.
