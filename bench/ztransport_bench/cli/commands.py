@@ -24,9 +24,19 @@ from typer.core import TyperGroup
 
 from ztransport_bench import difference, record
 from ztransport_bench.cli.argument_warnings import Command
+from ztransport_bench.cli.options import (
+    P99,
+    Check,
+    Csv,
+    RejectedMax,
+    Verbose,
+    option,
+    with_run_options,
+)
 from ztransport_bench.host.errors import BenchError, InvalidMeasurement
 from ztransport_bench.host.progress import Progress
 from ztransport_bench.plan import quantities, targets
+from ztransport_bench.plan.option_help import FILES
 from ztransport_bench.plan.settings import Settings, budget, read
 from ztransport_bench.report import answer, before_after, check_line, compare, export, provisional
 from ztransport_bench.report.format.markdown import grid_text
@@ -64,47 +74,6 @@ app = typer.Typer(
 )
 
 
-# The headings of `bench run --help`.
-WORKLOAD = "Workload"
-LOAD = "Load"
-COMPARISON = "What to compare"
-MEASUREMENT = "Measurement"
-CLUSTER = "Several machines"
-FILES = "Files and output"
-
-
-def _option(metavar: str, text: str, heading: str | None = None, *, hidden: bool = False) -> Any:
-    return typer.Option(
-        metavar=metavar, help=text, show_default=False, rich_help_panel=heading, hidden=hidden
-    )
-
-
-def _rare_option(metavar: str, text: str, heading: str) -> Any:
-    """Declare an option that only `--help-all` describes."""
-    return _option(metavar, text, heading, hidden=True)
-
-
-Text = str | None
-Texts = list[str] | None
-Verbose = Annotated[
-    bool, typer.Option("--verbose", "-v", help="Print every table.", rich_help_panel=FILES)
-]
-P99 = Annotated[Text, _option("TIME", "Latency budget for the recommendation, such as 5ms.", LOAD)]
-_RejectedMax = Annotated[
-    Text,
-    _rare_option(
-        "SHARE", "More rejections miss the budget, such as 1% (default: under 99%).", LOAD
-    ),
-]
-_Check = Annotated[
-    bool,
-    typer.Option(
-        "--check", help="Exit with 1 if the run fails, or 3 if unsure.", rich_help_panel=LOAD
-    ),
-]
-Csv = Annotated[Path | None, _option("FILE", "Also write the figures as CSV.", FILES)]
-
-
 def _show_all_commands(context: typer.Context, is_given: bool) -> None:
     if is_given:
         for command in cast("TyperGroup", context.command).commands.values():
@@ -123,238 +92,17 @@ def _bench(_help_all: Annotated[bool, HELP_ALL] = False) -> None:
     """Measure what plaintext, TLS in the process and TLS at a proxy cost."""
 
 
-# ruff: disable[ARG001] The options reach `Settings` through the context.
 @app.command("run", cls=Command)
-def run_command(
-    context: typer.Context,
-    *,
-    size: Annotated[
-        Text, _option("BYTES", "Message size, such as 4KiB (default: 128).", WORKLOAD)
-    ] = None,
-    sizes: Annotated[
-        Texts,
-        _rare_option(
-            "A,B,C", "Several sizes or payload files, to see cost against size.", WORKLOAD
-        ),
-    ] = None,
-    payload: Annotated[
-        Text,
-        _option(
-            "SOURCE",
-            "A file, a folder of files, or MODULE:FUNCTION that returns the nth body (default: "
-            "random).",
-            WORKLOAD,
-        ),
-    ] = None,
-    pattern: Annotated[
-        Text,
-        _option(
-            "NAME",
-            "request (default), cluster, publish, cluster-publish, gateway, connect or grpc.",
-            WORKLOAD,
-        ),
-    ] = None,
-    brokers: Annotated[
-        Text,
-        _rare_option(
-            "COUNT", "Brokers of --pattern cluster that replicate, up to 9 (default: 1).", WORKLOAD
-        ),
-    ] = None,
-    handler: Annotated[
-        Text,
-        _option(
-            "MODULE:FUNCTION",
-            "Function run for each message (default: echo).",
-            WORKLOAD,
-        ),
-    ] = None,
-    servicer: Annotated[
-        Text,
-        _option(
-            "MODULE:FUNCTION",
-            "Function that sets up your node or gRPC server.",
-            WORKLOAD,
-        ),
-    ] = None,
-    method: Annotated[
-        Text,
-        _option(
-            "NAME",
-            "Subject or unary package.Service/Method of a servicer or target (default: echo).",
-            WORKLOAD,
-        ),
-    ] = None,
-    metadata: Annotated[
-        Texts, _rare_option("KEY=VALUE", "Sent with each request; repeatable.", WORKLOAD)
-    ] = None,
-    descriptor_set: Annotated[
-        Text,
-        _rare_option(
-            "FILE",
-            "Output of protoc --include_imports --descriptor_set_out; --payload is then JSON.",
-            WORKLOAD,
-        ),
-    ] = None,
-    server: Annotated[
-        Text,
-        _rare_option(
-            "NAME", "The gRPC server: ztransport (default), or grpcio for grpc.aio.", WORKLOAD
-        ),
-    ] = None,
-    loop: Annotated[
-        Text,
-        _rare_option(
-            "NAME",
-            "Event loop of the handler or servicer: trio, asyncio or uvloop (default: detected).",
-            WORKLOAD,
-        ),
-    ] = None,
-    workload: Annotated[
-        Texts, _rare_option("NAME", "A preset shown by bench list; repeatable.", WORKLOAD)
-    ] = None,
-    rate: Annotated[
-        Texts,
-        _option(
-            "RATE",
-            "Offered messages/s, such as 20k; repeatable. auto finds each capacity (default: "
-            "fractions of peak throughput).",
-            LOAD,
-        ),
-    ] = None,
-    connections: Annotated[
-        Text, _option("COUNT", "Client connections (default: 1, or 64 in a cluster).", LOAD)
-    ] = None,
-    duration: Annotated[
-        Text, _option("TIME", "About how long the command takes, such as 30s.", LOAD)
-    ] = None,
-    p99: P99 = None,
-    rejected_max: _RejectedMax = None,
-    check: _Check = False,
-    in_flight: Annotated[
-        Text,
-        _rare_option(
-            "COUNT",
-            "Messages in flight on all connections when measuring throughput (default: raised "
-            "until throughput stops growing).",
-            LOAD,
-        ),
-    ] = None,
-    before: Annotated[
-        Text,
-        _option("CODE", "Earlier checkout, revision or MODULE:FUNCTION.", COMPARISON),
-    ] = None,
-    target: Annotated[
-        Texts,
-        _option(
-            "NAME=URL",
-            "A running endpoint; repeatable, the first is the baseline. URL: grpc://, grpcs://, "
-            "zt:// or zts://HOST:PORT, then ?OPTION=VALUE&... with ca, cert, key, token_file "
-            "(files), server_name, cluster and node_id (ZT/1), metadata.KEY, metadata_file.KEY. "
-            "Needs --rate or --capacity.",
-            COMPARISON,
-        ),
-    ] = None,
-    capacity: Annotated[
-        bool | None,
-        typer.Option(
-            "--capacity/--no-capacity",
-            help="Also saturate the targets (default: no).",
-            show_default=False,
-            rich_help_panel=COMPARISON,
-        ),
-    ] = None,
-    variant: Annotated[
-        Texts, _rare_option("NAME", "Measure only this variant; repeatable.", COMPARISON)
-    ] = None,
-    without: Annotated[
-        Texts, _rare_option("NAME", "Omit this variant or proxy; repeatable.", COMPARISON)
-    ] = None,
-    cipher: Annotated[
-        Text, _rare_option("NAME", "aes-gcm (default) or chacha20.", COMPARISON)
-    ] = None,
-    rtt: Annotated[
-        Text, _rare_option("TIME", "Emulate this round-trip time, such as 20ms.", COMPARISON)
-    ] = None,
-    profile: Annotated[
-        Text, _rare_option("NAME", "quick (default), brief or standard.", MEASUREMENT)
-    ] = None,
-    blocks: Annotated[
-        Text,
-        _rare_option(
-            "COUNT",
-            "Repetitions with new processes; a verdict needs 6 (default: 12 for your workload).",
-            MEASUREMENT,
-        ),
-    ] = None,
-    seconds: Annotated[
-        Text,
-        _rare_option(
-            "SECONDS",
-            "Time for each variant, block and rate; for the whole run, see --duration (default: "
-            "1.9 for your workload, in short windows).",
-            MEASUREMENT,
-        ),
-    ] = None,
-    seed: Annotated[
-        Text,
-        _rare_option("NUMBER", "Seed for the order of the windows (default: random).", MEASUREMENT),
-    ] = None,
-    port: Annotated[
-        Text, _rare_option("PORT", "First port to listen on (default: free ones).", MEASUREMENT)
-    ] = None,
-    scheduler: Annotated[
-        Text, _rare_option("URL", "Run on the workers of this Dask scheduler.", CLUSTER)
-    ] = None,
-    hosts: Annotated[
-        Texts, _rare_option("A,B", "Start a Dask cluster on these hosts over SSH.", CLUSTER)
-    ] = None,
-    place: Annotated[
-        Texts,
-        _rare_option(
-            "ROLE=WORKER",
-            "Where generator, proxy, gateway or broker runs; repeatable (default: the first "
-            "worker serves, the others generate load).",
-            CLUSTER,
-        ),
-    ] = None,
-    remote_python: Annotated[
-        Text, _rare_option("PATH", "Python on the hosts (default: the same path as here).", CLUSTER)
-    ] = None,
-    tls_ca_file: Annotated[Text, _rare_option("FILE", "The Dask cluster's CA.", CLUSTER)] = None,
-    tls_cert: Annotated[
-        Text, _rare_option("FILE", "Client certificate for the scheduler.", CLUSTER)
-    ] = None,
-    tls_key: Annotated[
-        Text, _rare_option("FILE", "Private key of that certificate.", CLUSTER)
-    ] = None,
-    config: Annotated[Path | None, _option("FILE", "TOML file with these options.", FILES)] = None,
-    directory: Annotated[
-        Text,
-        _rare_option(
-            "DIR",
-            "Folder of the record; an unfinished one is resumed (default: a new one in results/).",
-            FILES,
-        ),
-    ] = None,
-    label: Annotated[Text, _rare_option("TEXT", "A name for this run in reports.", FILES)] = None,
-    csv: Csv = None,
-    verbose: Verbose = False,
-) -> None:
+@with_run_options
+def run_command(*, config: Path | None, check: bool, verbose: bool, **given: Any) -> None:
     """Measure your workload or the presets. Repeat it to resume a stopped run."""
     from ztransport_bench.job import Job
 
-    overrides = {}
-    for name, value in context.params.items():
-        is_setting = name not in ("config", "verbose", "check")
-        # A repeatable option that is not given arrives empty, and must not override the file.
-        if is_setting and value not in ((), []):
-            overrides[name] = value
+    # A repeatable option that is not given arrives empty, and must not override the file.
+    overrides = {name: value for name, value in given.items() if value not in ((), [])}
     settings = Settings() if config is None else read(config)
     job = Job(settings.changed(overrides), _recorded_command(sys.argv[1:]))
     _run(job, verbose=verbose, check=check)
-
-
-# ruff: enable[ARG001]
 
 
 def _recorded_command(arguments: Sequence[str]) -> str:
@@ -416,8 +164,8 @@ def report_command(
     verbose: Verbose = False,
     p99: P99 = None,
     *,
-    rejected_max: _RejectedMax = None,
-    check: _Check = False,
+    rejected_max: RejectedMax = None,
+    check: Check = False,
 ) -> None:
     """Print the result of a run, and rebuild its page."""
     run = record.open_run(directory)
@@ -461,21 +209,21 @@ def compare_command(
     before: Annotated[Path, typer.Argument(metavar="A", help="The run to compare with.")],
     after: Annotated[Path, typer.Argument(metavar="B", help="The new run.")],
     threshold: Annotated[
-        Text,
-        _option(
+        str | None,
+        option(
             "PERCENT",
             "Exit with 1 if B is worse by more (default: 10, or no limit between different "
             "machines).",
         ),
     ] = None,
     metric: Annotated[
-        Texts,
-        _option(
+        list[str] | None,
+        option(
             "NAME",
             "The metric to check: throughput (default), p50, p99 or cpu; repeatable.",
         ),
     ] = None,
-    html: Annotated[Path | None, _option("FILE", "Also write the comparison as a page.")] = None,
+    html: Annotated[Path | None, option("FILE", "Also write the comparison as a page.")] = None,
 ) -> None:
     """Show two runs side by side, and fail on a regression.
 
