@@ -49,6 +49,17 @@ async def test_a_long_reply_is_logged_once_in_an_interval(
     assert re.search(f"{PLACE}.*70000 bytes.*--message-bytes-max", logged(caplog)[0])
 
 
+async def test_long_trailers_are_not_blamed_on_the_limit_of_messages(upstream, caplog):
+    def place(_, context):
+        context.set_trailing_metadata([(f"key-{number}", "x" * 7_000) for number in range(10)])
+        yield b""
+
+    upstream.methods["Place"] = place
+    async with edge(upstream.address) as (_, client):
+        assert await status(client) == Code.RESOURCE_EXHAUSTED
+    assert logged(caplog)[0].endswith("Make the headers or trailers smaller")
+
+
 async def test_a_brokers_long_reply_is_logged(caplog):
     async with (
         roles.broker() as broker,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 import trio
 
 from ztransport._errors import Error, LimitExceeded
-from ztransport.edge._misconfiguration import RAISE_LIMIT, needing
+from ztransport.edge._misconfiguration import limit_remedy, needing
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -38,7 +38,7 @@ class Route(ABC, Generic[Choice]):
 
     def status(self, call: Call, error: Error) -> Error:  # noqa: ARG002
         """Return the error that the client gets when the forwarded call fails with ``error``."""
-        return needing(RAISE_LIMIT, error) if isinstance(error, LimitExceeded) else error
+        return needing(limit_remedy(error), error) if isinstance(error, LimitExceeded) else error
 
 
 class Forwarder(Generic[Choice]):

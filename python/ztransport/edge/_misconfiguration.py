@@ -12,15 +12,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ztransport._errors import Error
+from ztransport._errors import Error, LimitExceeded
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
 LOG_SECONDS: Final = 60.0
 """Minimum interval between two warnings with the same remedy."""
-
-RAISE_LIMIT: Final = "If a message is too long, raise --message-bytes-max"
 
 _logger = logging.getLogger("ztransport.edge")
 
@@ -29,6 +27,15 @@ def needing(remedy: str, error: Error) -> Error:
     """Mark a refusal for the log. `remedy` must be a constant, as each has its own rate limit."""
     error._operator_remedy = remedy
     return error
+
+
+def limit_remedy(error: LimitExceeded) -> str:
+    """Return the remedy for the limit that was exceeded. A peer names it only in the text."""
+    if "metadata" in error.cause or "HEADER_LIST_SIZE" in error.cause:
+        return "Make the headers or trailers smaller"
+    if "bytes" in error.cause:
+        return "Raise --message-bytes-max, at the edge and at the server behind it"
+    return "Raise that limit at the server behind the edge"
 
 
 def with_another(flag: str, present: Iterable[str], new: str) -> str:

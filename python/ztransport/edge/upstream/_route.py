@@ -23,7 +23,7 @@ from ztransport._group.health import status_of
 from ztransport._ztransport import GRPC_RETRIES_MAX
 from ztransport.edge import zeebe
 from ztransport.edge._forwarding import Route, without_address
-from ztransport.edge._misconfiguration import RAISE_LIMIT, needing
+from ztransport.edge._misconfiguration import limit_remedy, needing
 from ztransport.edge._own_token import AUTHORIZATION
 from ztransport.edge.calls import CALLER, CALLER_ORIGIN, Caller
 from ztransport.grpc import Status
@@ -244,7 +244,7 @@ class UpstreamRoute(Route[Attempts]):
 def _remedy(error: Error) -> str:
     """Return the operator's remedy for a failure; empty for an outage, which is logged anyway."""
     if isinstance(error, LimitExceeded):
-        return RAISE_LIMIT
+        return limit_remedy(error)
     # Here, a `Rejected` is no status of the upstream: it is a reset, or a response that is no gRPC.
     return "Check the upstream and any proxy before it" if isinstance(error, Rejected) else ""
 
