@@ -171,7 +171,10 @@ class TLSConfig:
     cipher_suites: Sequence[str] = ()
     """TLS 1.3 cipher suites by IANA name, preferred first; empty for the default."""
     groups: Sequence[str] = ()
-    """Key exchange groups by IANA name, preferred first; empty for the default."""
+    """Key exchange groups by IANA name; empty for the default.
+
+    A listener chooses a post-quantum one, then P-384, and otherwise the dialer's first.
+    """
 
     def __post_init__(self) -> None:
         """Validate the types and combinations of the settings."""

@@ -262,6 +262,23 @@ async def test_the_configured_cipher_suite_and_key_exchange_group_are_negotiated
         assert peer.tls.group == "X25519"
 
 
+@every_backend
+@pytest.mark.parametrize(
+    ("offered", "chosen"),
+    [
+        (("X25519", "SECP384R1", "X25519MLKEM768"), "X25519MLKEM768"),
+        (("X25519", "SECP384R1"), "SECP384R1"),
+        (("SECP256R1", "X25519"), "SECP256R1"),
+        (("X25519", "SECP256R1"), "X25519"),
+    ],
+)
+async def test_a_listener_chooses_the_strongest_group_and_then_the_dialers_first(
+    backend: Backend, authority: Authority, offered: tuple[str, ...], chosen: str
+) -> None:
+    async with tls_node(backend, config(authority.issue(LOOPBACK), groups=offered)) as node:
+        assert (await node.connect(node.address)).tls.group == chosen
+
+
 @pytest.mark.parametrize(
     "choices",
     [

@@ -230,7 +230,8 @@ pub struct Options {
     /// Cipher suites in order of preference, by IANA name. Empty: `TLS_AES_128_GCM_SHA256`,
     /// `TLS_AES_256_GCM_SHA384`, `TLS_CHACHA20_POLY1305_SHA256`.
     pub cipher_suites: Vec<String>,
-    /// Key exchange groups in order of preference, by IANA name, upper or lower case. Empty:
+    /// Key exchange groups by IANA name, upper or lower case. A dialer offers them in this order; a
+    /// listener ranks post-quantum groups first, then P-384, then follows the dialer. Empty:
     /// `X25519MLKEM768`, `X25519`, `SECP256R1`.
     pub groups: Vec<String>,
     /// The number of TLS records encrypted before the sending key is updated, 1 to
