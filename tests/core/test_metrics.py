@@ -22,7 +22,10 @@ from tests.support.backends import (
     open_node,
     pair,
 )
+from tests.support.waiting import until
+from ztransport import metrics, open_cluster
 from ztransport.metrics import Collector
+from ztransport.testing import loopback_cluster
 
 Samples = dict[tuple[str, ...], float]
 
@@ -101,3 +104,43 @@ def test_a_node_that_closed_before_its_loop_stopped_has_no_metrics():
         collector = loop.run_until_complete(collect_and_close())
         families = threads.submit(lambda: list(collector.collect())).result()
     assert [sample for family in families for sample in family.samples] == []
+
+
+async def test_counters_with_fixed_labels_begin_at_zero() -> None:
+    async with (
+        loopback_cluster(["ada", "bob"]) as (ada, bob),
+        open_cluster(ada, key=bytes(range(32))),
+    ):
+        (registry := CollectorRegistry()).register(Collector(ada))
+        before = parsed(generate_latest(registry).decode())
+        await (await bob.connect(ada.address)).aclose()
+        await until(lambda: ada.statistics().closed)
+        after = parsed(generate_latest(registry).decode())
+        (reason,) = ada.statistics().closed
+    closed = "ztransport_connections_closed_total", "ada"
+    assert (before[*closed, reason], after[*closed, reason]) == (0, 1)
+    for reason in ("certificate_revoked", "connections_max", "flood", "peer_silent"):
+        assert before[*closed, reason] == 0
+    assert before["ztransport_long_waits_total", "connection_bytes_max", "ada"] == 0
+    assert before["ztransport_gossip_dropped_total", "ada", "reflected"] == 0
+    assert before["ztransport_member_expelled", "ada"] == 0
+
+
+async def test_the_connections_of_a_peer_name_are_added_up(monkeypatch) -> None:
+    monkeypatch.setattr(metrics, "PEERS_MAX", 2)
+    held = []
+    async with loopback_cluster(["server", "c", "b", "a"]) as (server, *clients):
+        peers = []
+        for client in clients:
+            client.handle("wait", lambda message: held.append(message.defer()))
+            peers += [await client.connect(server.address, pool=pool) for pool in "123"]
+        await until(lambda: server.peer_count == len(peers))
+        async with trio.open_nursery() as calls:
+            for peer in server.peers:
+                calls.start_soon(peer.request, "wait", b"")
+            await until(lambda: len(held) == len(peers))
+            (registry := CollectorRegistry()).register(Collector(server))
+            samples = parsed(generate_latest(registry).decode())
+            calls.cancel_scope.cancel()
+    name = "ztransport_peer_requests_in_flight"
+    assert {key[-1]: value for key, value in samples.items() if key[0] == name} == {"a": 3, "b": 3}

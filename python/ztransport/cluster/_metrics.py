@@ -35,6 +35,7 @@ def samples(node: Node) -> Iterator[tuple[str, tuple[str, ...], float]]:
         if any(each._failure is not None for each in clusters):
             yield "member_expelled", (), 1
         return
+    yield "member_expelled", (), 0
     states = Counter[str](each.state for each in cluster.members if not each._is_observer)
     for state in ("alive", "suspect"):
         yield "members", (state,), states[state]
@@ -42,7 +43,7 @@ def samples(node: Node) -> Iterator[tuple[str, tuple[str, ...], float]]:
         yield "member_events", (kind,), cluster._report.events[kind]
     counted = cluster.statistics()
     yield "member_health", (), counted.health
-    for reason, count in counted.dropped.items():
+    for reason, count in cluster._dropped().items():
         yield "gossip_dropped", (reason,), count
     if (rotation := counted.rotation) is not None:
         yield "key_epoch", (), rotation.epoch

@@ -127,3 +127,8 @@ class ClusterStatistics:
     """The number of connections that this member has dialled and uses for membership traffic."""
     rotation: RotationProgress | None = None
     """The progress of key rotation; `None` for plaintext gossip."""
+
+
+def occurred(counts: Mapping[str, int]) -> Mapping[str, int]:
+    """Return the counts that are not 0, for `ClusterStatistics.dropped`."""
+    return MappingProxyType({name: count for name, count in counts.items() if count})

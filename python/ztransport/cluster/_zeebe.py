@@ -17,7 +17,7 @@ from ztransport._errors import ConfigurationError, Error, NotSupported, Rejected
 from ztransport._ztransport import ZeebeMembers
 from ztransport.cluster import _base as membership
 from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, KeyRotation
-from ztransport.cluster._views import ClusterStatistics, Member
+from ztransport.cluster._views import ClusterStatistics, Member, occurred
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
@@ -143,22 +143,25 @@ class ZeebeCluster(membership.Cluster):
         """Raise `NotSupported`: Zeebe's gossip has no key."""
         raise NotSupported("Zeebe's gossip is not sealed: there is no key to rotate")
 
-    def statistics(self) -> ClusterStatistics:
-        """Return counters since the cluster was opened."""
+    def _dropped(self) -> dict[str, int]:
         counted = self._machine.statistics()
-        dropped = {
+        return {
             "malformed": counted["datagrams_dropped"],
             "stale": counted["stale"],
             "refused": counted["refused"],
             "unsent": self._datagrams.lost,
         }
+
+    def statistics(self) -> ClusterStatistics:
+        """Return counters since the cluster was opened."""
+        counted = self._machine.statistics()
         return ClusterStatistics(
             members=len(self.members),
             datagrams_sent=counted["datagrams_sent"],
             bytes_sent=self._datagrams.bytes_sent,
             datagrams_received=self._datagrams.received,
             bytes_received=self._datagrams.bytes_received,
-            dropped=MappingProxyType({name: count for name, count in dropped.items() if count}),
+            dropped=occurred(self._dropped()),
             probes=counted["probes"],
             probes_failed=counted["probes_failed"],
             suspicions=counted["suspicions"],

@@ -1,11 +1,12 @@
 //! Converts the counters of nodes and peers to the dataclasses of `ztransport.statistics`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use ztransport_grpc::{LATENCY_BOUNDS_MICROS, MethodCounters, STATUS_NAMES, Server};
+use ztransport_proto::flow_control::Limit;
 use ztransport_proto::statistics as proto;
 
 /// The maximum number of subjects for which slow handlers are recorded. Further subjects are not
@@ -44,6 +45,38 @@ impl Counters {
         let slow = self.slow.entry(subject.to_owned()).or_default();
         slow.count += 1;
         slow.max_ns = slow.max_ns.max(nanos);
+    }
+}
+
+/// Return every key that `NodeStatistics.closed` can have.
+#[pyfunction]
+pub(crate) fn close_reasons() -> BTreeSet<&'static str> {
+    ztransport_engine::CLOSE_REASONS.clone()
+}
+
+/// Return every key that `NodeStatistics.long_waits` can have.
+#[pyfunction]
+pub(crate) fn wait_limits() -> BTreeSet<&'static str> {
+    Limit::ALL.map(Limit::name).into()
+}
+
+/// The load of all connections with one peer name. Python receives it as a dictionary.
+#[derive(Default, IntoPyObject)]
+pub(crate) struct PeerLoad {
+    queue_bytes: usize,
+    pending_calls: usize,
+    requests_in_flight: u64,
+    /// The longest of the connections.
+    round_trip_seconds: f64,
+}
+
+impl PeerLoad {
+    pub(crate) fn add(&mut self, counted: &ztransport_engine::PeerStatistics) {
+        self.queue_bytes += counted.queue_bytes;
+        self.pending_calls += counted.pending_calls;
+        self.requests_in_flight += counted.protocol.requests_in_flight;
+        let seconds = counted.protocol.rtt_ns as f64 / 1e9;
+        self.round_trip_seconds = self.round_trip_seconds.max(seconds);
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ztransport_proto::Codec;
-use ztransport_proto::error::{Error as ProtocolError, Reason};
+use ztransport_proto::error::{DISPLACED, Error as ProtocolError, REVOKED, Reason};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::spares::Spares;
 use ztransport_proto::table::{Role, State};
@@ -14,6 +14,7 @@ use ztransport_tls::Material;
 use super::connection::{Connection, Flushed};
 use super::state::{Close, CloseReason, Graceful, Phase, ReadHalf, Shutdown, WriteHalf};
 use super::{ConnectionEvent, Connections, Ended, Filter, Verdict};
+use crate::close_reasons::{CLOSED_IN_ORDER, CONNECTION_AGE, TRUST_REMOVED};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN, TRUST_REMOVAL_DELAY_MS};
@@ -22,9 +23,6 @@ use crate::os::{Os, Socket};
 // The dialer reads these two texts of GOAWAY, so they are part of the protocol (W-44).
 const REPLACED: &str = "the connection is being replaced";
 const EXPIRED: &str = "the certificate has expired";
-
-/// The close reason of a connection whose peer's pin or CA was removed.
-const TRUST_REMOVED: &str = "trust_removed";
 
 /// The remedy for a dial that the listener ends before it has sent a byte.
 const TURNED_AWAY: &str = "the server sent nothing, so it may be full (Limits.connections_max), \
@@ -175,8 +173,7 @@ impl<O: Os> Connections<O> {
         let Some(error) = revocation.flatten() else {
             return false;
         };
-        let detail = "the certificate was revoked";
-        self.refuse_identity(key, detail, Failure::tls(&error));
+        self.refuse_identity(key, REVOKED, Failure::tls(&error));
         true
     }
 
@@ -279,7 +276,7 @@ impl<O: Os> Connection<O> {
         let may_defer = self.role == Role::Dialer && matches!(why, Graceful::Replaced);
         let (state, reason, text) = match why {
             Graceful::Replaced | Graceful::Distrusted => {
-                (retiring, CloseReason::Retired("connection_age"), REPLACED)
+                (retiring, CloseReason::Retired(CONNECTION_AGE), REPLACED)
             }
             Graceful::TrustRemoved => (retiring, CloseReason::Retired(TRUST_REMOVED), REPLACED),
             Graceful::Unused => (retiring, CloseReason::Retired("closed"), REPLACED),
@@ -295,8 +292,7 @@ impl<O: Os> Connection<O> {
             ),
             Graceful::Displaced(failure) => {
                 (code, timeout_ms) = (FaultCode::NotAuthorized, self.limits.handshake_timeout_ms);
-                let text = "another peer has authenticated with this node id";
-                (Shutdown::Draining, CloseReason::Failed(failure), text)
+                (Shutdown::Draining, CloseReason::Failed(failure), DISPLACED)
             }
             Graceful::Closed => (
                 Shutdown::Flushing,
@@ -405,7 +401,7 @@ impl<O: Os> Connection<O> {
                 _ if self.has_lost_trust => TRUST_REMOVED,
                 (Some(failure), _) => failure.reason(),
                 (None, Some(CloseReason::Retired(label))) => label,
-                (None, _) => "closed_in_order",
+                (None, _) => CLOSED_IN_ORDER,
             },
             failure,
             outstanding: match is_graceful {

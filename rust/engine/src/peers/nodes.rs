@@ -20,6 +20,7 @@ use super::listening::Listening;
 use super::names::Names;
 use crate::address::Address;
 use crate::batch::PeerEvent;
+use crate::close_reasons::CLOSE_REASONS;
 use crate::connections::{Connection, Connections, Ended, TLS_HELLO};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, NodeKey, PeerKey};
@@ -477,6 +478,7 @@ impl Node {
     }
 
     pub(super) fn count_closed(&mut self, reason: &'static str) {
+        debug_assert!(CLOSE_REASONS.contains(reason), "{reason} is not listed");
         *self.counters.closed.entry(reason).or_insert(0) += 1;
     }
 }

@@ -4,6 +4,7 @@ use ztransport_proto::event::Event;
 
 use super::Turn;
 use crate::batch::{Batch, PeerEvent};
+use crate::close_reasons::PEERS_MAX;
 use crate::connections::{Close, Usage};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
@@ -91,7 +92,7 @@ impl<O: Os> Turn<O> {
         let peer = dialled.or_else(|| self.peers.accept(connections, node, connection));
         let Some(peer) = peer else {
             let text = "the maximum number of peers is connected";
-            let failure = Failure::new(FailureKind::Limit("peers_max"), text);
+            let failure = Failure::new(FailureKind::Limit(PEERS_MAX), text);
             return connections.close(connection, Close::Lost(failure));
         };
         connections.establish(connection, peer);
