@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from itertools import compress
 from typing import Any
 
@@ -11,9 +10,9 @@ import numpy as np
 import numpy.typing as npt
 
 from ztransport_bench._lazy import public
-from ztransport_bench.record import Record, Run, histograms
+from ztransport_bench.record import Run, histograms
+from ztransport_bench.record.window import Window
 from ztransport_bench.result import Result, evaluate
-from ztransport_bench.stats import staircase_steps, tails
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
 
@@ -21,7 +20,17 @@ __all__ = ["Runs"]
 
 Column = npt.NDArray[Any]
 NAMES = ("block", "order", "generation", "variant", "workload", "load", "valid")
-NUMBERS = ("rate_asked", "count", "sent", "seconds", "steal_share", "generator_busy_share")
+NUMBERS = (
+    "rate_asked",
+    "count",
+    "sent",
+    "seconds",
+    "steal_share",
+    "generator_busy_share",
+    "in_flight",
+    "rejected",
+    "bytes",
+)
 SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p999": 0.999}
 _RESULT_KEYS = {
     "workload": "workload",
@@ -42,7 +51,7 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`,
     `unbroken` (whether it is the sustained load that ends a run), `staircase` (whether it is a step
     of the search for capacity). A number that is not known, as a percentile of too few samples, is
-    NaN. `run.windows` has the windows as they are stored.
+    NaN. `run.rows` has the windows as they are stored.
     """
 
     def __init__(self, result: Result, columns: Mapping[str, Column] | None = None) -> None:
@@ -88,7 +97,7 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
         if not within:
             return self._result
         windows = compress(_windows_of(self.run), _matches(self._whole, within))
-        return evaluate(replace(self.run, windows=list(windows)))
+        return evaluate(self.run.with_rows(windows))
 
     def _has_result(self, result: Mapping[str, object]) -> bool:
         """Whether a selected window belongs to a row of `results`. A closed loop has no rate."""
@@ -108,10 +117,10 @@ def _matches(columns: Mapping[str, Column], conditions: list[tuple[str, object]]
     return kept
 
 
-def _windows_of(run: Run) -> list[Record]:
+def _windows_of(run: Run) -> list[Window]:
     """List the windows that get a row."""
-    steps = [window for window in run.windows if staircase_steps.is_step(window)]
-    sustained_loads = [window for window in run.windows if tails.is_sustained_load(window)]
+    steps = [window for window in run.rows if window.staircase]
+    sustained_loads = [window for window in run.rows if window.unbroken]
     return [*st.measured(run), *steps, *sustained_loads]
 
 
@@ -126,25 +135,23 @@ def _compute_columns(result: Result) -> dict[str, Column]:
     return columns
 
 
-def _build_row(window: Record, scene: Scene | None) -> dict[str, object]:
-    row: dict[str, object] = {name: window[name] for name in NAMES}
-    row["round"] = window.get("round", 0)
+def _build_row(window: Window, scene: Scene | None) -> dict[str, object]:
+    row: dict[str, object] = {name: getattr(window, name) for name in NAMES}
+    row["round"] = window.round
     row["counts"] = scene is not None and scene.counts(window)
     for name in NUMBERS:
-        row[name] = _float_or_nan(window[name])
-    for name in ("in_flight", "rejected", "bytes"):
-        row[name] = _float_or_nan(window.get(name))
-    row["throughput"] = window["count"] / window["seconds"] if window["seconds"] else np.nan
+        row[name] = _float_or_nan(getattr(window, name))
+    row["throughput"] = window.count / window.seconds if window.seconds else np.nan
     row["cores"] = st.cores(window)
     row["cpu_us"] = _float_or_nan(st.value(window, st.CPU))
     for role in st.ROLES:
-        row[f"cpu_us_{role}"] = _float_or_nan(window["cpu_us"].get(role))
+        row[f"cpu_us_{role}"] = _float_or_nan(window.cpu_us.get(role))
     for kind in histograms.KINDS:
-        histogram = histograms.decoded(window, kind)
+        histogram = window.histogram(kind)
         for name, share in SHARES.items():
             row[f"{kind}_{name}_us"] = _float_or_nan(histograms.percentile_us(histogram, share))
-    row["unbroken"] = tails.is_sustained_load(window)
-    row["staircase"] = staircase_steps.is_step(window)
+    row["unbroken"] = window.unbroken
+    row["staircase"] = window.staircase
     return row
 
 

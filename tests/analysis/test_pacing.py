@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.bench_runs import MemoryRecord, window_at
 from ztransport_bench.plan import workloads
 from ztransport_bench.run import runner
 from ztransport_bench.run.calibration import Calibration
@@ -19,8 +20,7 @@ class SlowRun(runner._Run):
     """`make bench` on a machine that needs `slowness` times as long to start and to connect."""
 
     def __init__(self, slowness):
-        windows = []
-        record = SimpleNamespace(manifest={"seed": 1}, windows=windows, append=windows.append)
+        record = MemoryRecord({"seed": 1})
         session = SimpleNamespace(restart=self._start, generation=0)
         super().__init__(session, record, BRIEF, lambda _: None)
         self.now, self.slowness, self.connected = 0.0, slowness, set()
@@ -39,9 +39,7 @@ class SlowRun(runner._Run):
         self.now += self._schedule.expected_s(cell)
         self.now += 0.1 * self.slowness * ((cell.workload, cell.variant) not in self.connected)
         self.connected.add((cell.workload, cell.variant))
-        facts = {"variant": cell.variant, "workload": cell.workload, "load": cell.load}
-        facts |= {"rate_asked": cell.rate, "generation": self._session.generation}
-        return facts | {"block": place.block, "round": place.round, "valid": True, "reasons": []}
+        return window_at(place, generation=self._session.generation)
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
+from tests.support.bench_runs import window
 from ztransport_bench.host import cpu, placement, tls_settings
 from ztransport_bench.plan import variants
 from ztransport_bench.record import validity
+from ztransport_bench.record.window import Window
 
 PLAIN, TLS = variants.VARIANTS["plain"], variants.VARIANTS["tls"]
 RATE, SECONDS = 10_000.0, 1.0
@@ -185,7 +187,8 @@ def test_cpu_time_is_summed_over_hosts_and_utilisation_is_that_of_the_busiest_ho
 
 
 def test_late_sends_in_an_overload_are_no_sign_of_other_work_on_the_machine() -> None:
-    late = {"reasons": ["generator-bound: send delay p99 9.6 ms > 2 ms"]}
+    late = Window.of(window("tls", reasons=["generator-bound: send delay p99 9.6 ms > 2 ms"]))
     assert validity.is_disturbed(late)
     assert not validity.is_disturbed(late, is_overloaded=True)
-    assert validity.is_disturbed({"reasons": [*late["reasons"], "steal: 9 %"]}, is_overloaded=True)
+    stolen = late.changed(reasons=[*late.reasons, "steal: 9 %"])
+    assert validity.is_disturbed(stolen, is_overloaded=True)

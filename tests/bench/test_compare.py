@@ -396,7 +396,7 @@ def assert_ran_in_a_cluster(run):
     custom = run.manifest["scenario"]["custom"]
     assert (custom["payload_bytes"], custom["handler"]["loop"]) == (1024, "trio")
     assert [one["security"] for one in run.manifest["cluster_hops"]["tls"]] == ["tls", "tls"]
-    own = statistics.measured(run)
+    own = [one.stored for one in statistics.measured(run)]
     assert {one["rate_asked"] for one in own} == {None, 100, 200}
     assert all(one["cpu_us"]["gateway"] and one["cpu_us"]["broker"] for one in own)
 

@@ -20,6 +20,7 @@ from ztransport_bench.record.histograms import (
     HEADER,
     VALUE_NS_MAX,
 )
+from ztransport_bench.record.window import Window
 
 NEGOTIATED = {"version": "TLSv1.3", "cipher_suite": "TLS_AES_128_GCM_SHA256", "group": "X25519"}
 PROXIES = ("nginx", "haproxy")
@@ -259,3 +260,28 @@ def disturbed(path: Path) -> Path:
         one |= {"valid": False, "reasons": [REASONS[number % len(REASONS)]]}
     (path / WINDOWS).write_text("".join(f"{json.dumps(one)}\n" for one in windows))
     return path
+
+
+class MemoryRecord:
+    """Stands in for a `RunDirectory`, without files or a schema."""
+
+    def __init__(self, manifest: Record) -> None:
+        self.manifest = manifest
+        self.update = manifest.update
+        self.windows: list[Record] = []
+        self.rows: list[Window] = []
+
+    def append(self, line: Record) -> None:
+        self.windows.append(line)
+        self.rows.append(Window.of(line))
+
+
+def window_at(place, **members) -> Window:
+    """A window at a scheduled place, without latencies."""
+    cell = place.cell
+    line = _BLANK | {"variant": cell.variant, "workload": cell.workload, "load": cell.load}
+    line |= {"block": place.block, "round": place.round, "order": place.order}
+    return Window.of(line | {"rate_asked": cell.rate, **members})
+
+
+_BLANK = window("plain") | {"count": 0, "histograms": None}

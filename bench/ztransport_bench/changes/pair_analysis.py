@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import pairwise
+from itertools import zip_longest
 
 from ztransport_bench.changes import run_changes
 from ztransport_bench.changes.findings import (
@@ -26,6 +26,7 @@ from ztransport_bench.changes.findings import (
 from ztransport_bench.changes.run_changes import Change, Side
 from ztransport_bench.plan.before_option import STORAGE_BYTES
 from ztransport_bench.record import AFTER, BEFORE, Record, Run, validity
+from ztransport_bench.record.window import Window
 from ztransport_bench.stats import background_work, coverage, intervals, metrics, terms
 from ztransport_bench.stats import statistics as st
 
@@ -114,7 +115,7 @@ def _point_estimate(row: st.Row, metric: str) -> float | None:
     return mean.median if mean else None
 
 
-def _paired_windows(sides: Sequence[Side], variant: str) -> tuple[list[Record], list[Record]]:
+def _paired_windows(sides: Sequence[Side], variant: str) -> tuple[list[Window], list[Window]]:
     """Return each side's windows of the rounds that both have."""
     old_windows = _windows_by_round(sides[0], variant)
     new_windows = _windows_by_round(sides[1], variant)
@@ -122,45 +123,46 @@ def _paired_windows(sides: Sequence[Side], variant: str) -> tuple[list[Record], 
     return [old_windows[key] for key in rounds], [new_windows[key] for key in rounds]
 
 
-def _row_by_generation(windows: list[Record], manifest: Record) -> st.Row:
-    generations = sorted({window["generation"] for window in windows})
+def _row_by_generation(windows: list[Window], manifest: Record) -> st.Row:
+    generations = sorted({window.generation for window in windows})
     return st.Row(windows, generations, manifest, rough=True)
 
 
-def _row_by_round(windows: list[Record], manifest: Record) -> st.Row:
+def _row_by_round(windows: list[Window], manifest: Record) -> st.Row:
     """Return the statistics that a side would have if each round had had new processes."""
-    separate = [window | {"generation": number} for number, window in enumerate(windows)]
+    separate = [window.changed(generation=number) for number, window in enumerate(windows)]
     return _row_by_generation(separate, manifest)
 
 
-def _windows_by_round(side: Side, variant: str) -> dict[intervals.Round, Record]:
+def _windows_by_round(side: Side, variant: str) -> dict[intervals.Round, Window]:
     """Return a variant's windows under the side's load."""
     return {
         metrics.round_of(window): window
         for window in _with_work_between(side.run, variant)
-        if window["rate_asked"] == side.scene.rate
+        if window.rate_asked == side.scene.rate
     }
 
 
-def _variant_windows(run: Run, variant: str) -> list[Record]:
-    return [window for window in st.measured(run) if window["variant"] == variant]
+def _variant_windows(run: Run, variant: str) -> list[Window]:
+    return [window for window in st.measured(run) if window.variant == variant]
 
 
-def _with_work_between(run: Run, variant: str) -> Iterator[Record]:
+def _with_work_between(run: Run, variant: str) -> Iterator[Window]:
     """Charge each window with what its server did until the next, so that deferring gains nothing.
 
     Some of that work is for the messages of the window's warm-up, which are not counted.
     """
     sent_per_counted = 1 + run.manifest["pair"]["warm_up_share"]
-    # A window records the work that came before it. An empty one stands in after the last.
-    for window, following in pairwise([*_variant_windows(run, variant), {}]):
-        later_us = 1e6 * _between_s(following) / sent_per_counted / max(1, window["count"])
-        broker_us = (window["cpu_us"].get("broker") or 0.0) + later_us
-        yield window | {"cpu_us": window["cpu_us"] | {"broker": broker_us}}
+    # A window records the work that came before it. Nothing is known after the last.
+    windows = _variant_windows(run, variant)
+    for window, following in zip_longest(windows, windows[1:]):
+        later_us = 1e6 * _between_s(following) / sent_per_counted / max(1, window.count)
+        broker_us = (window.cpu_us.get("broker") or 0.0) + later_us
+        yield window.changed(cpu_us={**window.cpu_us, "broker": broker_us})
 
 
-def _between_s(window: Record) -> float:
-    return float(window.get("between", {}).get("cpu_s", 0.0))
+def _between_s(window: Window | None) -> float:
+    return window.between.cpu_s if window and window.between else 0.0
 
 
 def conclude(runs: tuple[Run, Run], changes: Sequence[Change]) -> Conclusion:
@@ -265,9 +267,9 @@ def _find_doubt(
     for variant in variants:
         old_windows = _variant_windows(old_run, variant)
         new_windows = _variant_windows(new_run, variant)
-        for rate in dict.fromkeys(window["rate_asked"] for window in new_windows):
-            old_at_rate = [window for window in old_windows if window["rate_asked"] == rate]
-            new_at_rate = [window for window in new_windows if window["rate_asked"] == rate]
+        for rate in dict.fromkeys(window.rate_asked for window in new_windows):
+            old_at_rate = [window for window in old_windows if window.rate_asked == rate]
+            new_at_rate = [window for window in new_windows if window.rate_asked == rate]
             if shares := _excess_refusals(new_at_rate, than=old_at_rate):
                 return terms.Reason(REFUSALS, shares)
         if _defers_more(new_run, old_run, variant, factor):
@@ -277,14 +279,14 @@ def _find_doubt(
     return None
 
 
-def count_refusals(windows: Sequence[Record]) -> tuple[int, int]:
+def count_refusals(windows: Sequence[Window]) -> tuple[int, int]:
     """Count the messages without a result, and all that were offered."""
     counts = metrics.outcomes(windows)
     return counts["rejected"] + counts["failed"] + counts["unfinished"], max(1, counts["offered"])
 
 
 def _excess_refusals(
-    windows: Sequence[Record], *, than: Sequence[Record]
+    windows: Sequence[Window], *, than: Sequence[Window]
 ) -> tuple[float, float] | None:
     """Return both sides' shares of messages without a result, if the first is clearly higher."""
     share, variance = _refusal_share(windows)
@@ -294,7 +296,7 @@ def _excess_refusals(
     return None
 
 
-def _refusal_share(windows: Sequence[Record]) -> tuple[float, float]:
+def _refusal_share(windows: Sequence[Window]) -> tuple[float, float]:
     """Return the share of messages without a result, and its binomial variance."""
     refused, offered = count_refusals(windows)
     share = refused / offered
@@ -317,7 +319,7 @@ def _background_work(run: Run, variant: str) -> tuple[float, int]:
     Only that block waits for its tasks. The others end with a restart, which drops their backlog.
     """
     windows = _variant_windows(run, variant)
-    last_block = [window for window in windows if window["generation"] == windows[-1]["generation"]]
+    last_block = [window for window in windows if window.generation == windows[-1].generation]
     idle_s = run.manifest["pair"]["idle"].get(variant, {}).get("cpu_s", 0.0)
     between_s = sum(_between_s(window) for window in last_block)
-    return idle_s + between_s, sum(window["count"] for window in last_block)
+    return idle_s + between_s, sum(window.count for window in last_block)

@@ -32,7 +32,7 @@ class Pair:
     @cached_property
     def refusals(self) -> list[tuple[int, int]]:
         """For each side, the messages without a result, and all that were offered."""
-        return [pair_analysis.count_refusals(run.windows) for run in self.runs]
+        return [pair_analysis.count_refusals(run.rows) for run in self.runs]
 
     @property
     def unequal_storage(self) -> list[int]:

@@ -118,7 +118,7 @@ def changes_of(
     new = summaries[1]
     scenes = {(scene.workload, scene.rate): scene for scene in new.scenes + new._sustained_loads}
     for old_window, new_window in run_changes.pair_sustained_loads(runs, summaries):
-        scene = scenes[new_window["workload"], new_window["rate_asked"]]
+        scene = scenes[new_window.workload, new_window.rate_asked]
         name = f"{title(scene)}, sustained load"
         yield from run_changes.compare_sustained_loads(name, (old_window, new_window), *summaries)
 

@@ -17,7 +17,8 @@ from statistics import fmean, geometric_mean
 from ztransport_bench.changes import workload_matching
 from ztransport_bench.host.placement import BROKER_SIDECAR
 from ztransport_bench.plan.variants import GATEWAY_TLS, REFERENCE
-from ztransport_bench.record import Record, Run, histograms, origin, validity
+from ztransport_bench.record import Run, origin, validity
+from ztransport_bench.record.window import Window
 from ztransport_bench.stats import intervals, metrics, tails
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.intervals import Estimate
@@ -51,7 +52,7 @@ DRIFT_MAX = 4.0
 SATURATION_SHARE = 0.5
 """Above this share of a capacity, a slower machine can explain any p99."""
 
-Sustained = tuple[Record, Record]
+Sustained = tuple[Window, Window]
 """The windows of a sustained load in A and in B."""
 
 
@@ -178,9 +179,9 @@ class Side:
     def rate(self) -> float:
         """The workload's lowest offered rate in this run, or 0."""
         rates = [
-            window["rate_asked"]
-            for window in self.run.windows
-            if window["workload"] == self.scene.workload and window["rate_asked"]
+            window.rate_asked
+            for window in self.run.rows
+            if window.workload == self.scene.workload and window.rate_asked
         ]
         return min(rates, default=0.0)
 
@@ -434,8 +435,8 @@ def pair_sustained_loads(
     differ. They can still be compared, because they share their handler. Targets do not.
     """
     old_run, new_run = runs
-    old_loads = [window for window in old_run.windows if tails.is_sustained_load(window)]
-    new_loads = [window for window in new_run.windows if tails.is_sustained_load(window)]
+    old_loads = [window for window in old_run.rows if window.unbroken]
+    new_loads = [window for window in new_run.rows if window.unbroken]
     has_targets = bool(new_run.scenario.targets)
     partners = workload_matching.match_workloads(old_run.manifest, new_run.manifest)
     for after in new_loads:
@@ -443,26 +444,25 @@ def pair_sustained_loads(
             continue
         candidates = []
         for before in old_loads:
-            is_same_workload = partners.get(before["workload"]) == after["workload"]
-            if is_same_workload and before["rate_asked"] >= after["rate_asked"]:
+            is_same_workload = partners.get(before.workload) == after.workload
+            if is_same_workload and before.rate >= after.rate:
                 candidates.append(before)
-        same_variant = [before for before in candidates if before["variant"] == after["variant"]]
+        same_variant = [before for before in candidates if before.variant == after.variant]
         if same_variant or has_targets:
             candidates = same_variant
         if candidates:
-            yield min(candidates, key=lambda window: window["rate_asked"]), after
+            yield min(candidates, key=lambda window: window.rate), after
 
 
-def _is_near_saturation(summary: Summary, window: Record) -> bool:
+def _is_near_saturation(summary: Summary, window: Window) -> bool:
     """Whether `--rate auto` chose a window's rate, and that is close to the variant's capacity."""
     if not summary.scenario.ladder:
         return False
-    decision = decide(summary, sweep=sweep_of(summary, window["workload"]))
-    capacity = decision.capacity.get(window["variant"])
+    decision = decide(summary, sweep=sweep_of(summary, window.workload))
+    capacity = decision.capacity.get(window.variant)
     if not capacity or not capacity.rate:
         return False
-    rate: float = window["rate_asked"]
-    return rate > SATURATION_SHARE * capacity.rate
+    return window.rate > SATURATION_SHARE * capacity.rate
 
 
 def compare_sustained_loads(
@@ -474,11 +474,11 @@ def compare_sustained_loads(
     after = tails.pool_windows([new_window], b.manifest, b._limits)
     if not (before and after and before.p99_us and after.p99_us):
         return
-    variant = new_window["variant"]
-    short_us = _short_windows_p99_us(a, old_window["workload"], new_window["rate_asked"], variant)
+    variant = new_window.variant
+    short_us = _short_windows_p99_us(a, old_window.workload, new_window.rate, variant)
     # A's slowest request shows the stalls of its machine, and B's load generator those of B's.
     old_stall_us = before.slowest_us or 0
-    send_delays = histograms.decoded(new_window, "send_delay")
+    send_delays = new_window.histogram("send_delay")
     new_stall_us = 2 * send_delays.value_at(1) / 1e3 if send_delays else 0
     noise_us = max(TAIL_NOISE * max(before.p99_us, short_us), old_stall_us, new_stall_us)
     if validity.is_disturbed(new_window):

@@ -13,8 +13,8 @@ import functools
 import json
 import os
 import stat
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
 from importlib import resources
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -30,6 +30,7 @@ from ztransport_bench.record.file import (
     write,
 )
 from ztransport_bench.record.scenario import Scenario, scenario_of
+from ztransport_bench.record.window import Window
 
 __all__ = [
     "AFTER",
@@ -76,6 +77,8 @@ NUMBER_MAX = 1e18
 class Run:
     """A run as read from its directory.
 
+    `windows` has its lines as they are stored, for users. The benchmark itself reads `rows`.
+
     If some lines are unreadable, `cut` describes the damage and its remedy, `lost` has their line
     numbers, and the manifest marks the run as incomplete.
     """
@@ -85,11 +88,23 @@ class Run:
     windows: list[Record] = field(repr=False)
     cut: str | None = None
     lost: tuple[int, ...] = ()
+    _rows: list[Window] = field(default_factory=list, init=False, repr=False, compare=False)
 
     @property
     def scenario(self) -> Scenario:
         """The experiment that the manifest describes."""
         return scenario_of(self.manifest)
+
+    @property
+    def rows(self) -> list[Window]:
+        """The `windows`, each as a `Window`. That list grows while its run is being measured."""
+        if [row.stored for row in self._rows] != self.windows:
+            self._rows[:] = map(Window.of, self.windows)
+        return self._rows
+
+    def with_rows(self, rows: Iterable[Window]) -> Run:
+        """Return the same run with other windows."""
+        return replace(self, windows=[row.stored for row in rows])
 
 
 class RunDirectory:
@@ -100,6 +115,7 @@ class RunDirectory:
         self.path = path
         self.manifest = manifest
         self.windows = windows
+        self.rows = list(map(Window.of, windows))
 
     @classmethod
     def create(cls, path: Path, manifest: Record) -> RunDirectory:
@@ -157,6 +173,7 @@ class RunDirectory:
         except OSError as error:
             raise self._write_error(error) from None
         self.windows.append(window)
+        self.rows.append(Window.of(window))
 
     def update(self, **facts: object) -> None:
         """Set keys of the manifest and rewrite it atomically. Raises BenchError, ValueError."""

@@ -243,17 +243,6 @@ def merged(found: Iterable[Histogram | None]) -> Histogram | None:
     return Histogram(_dense_sum(*parts)) if parts else None
 
 
-def by_generation(
-    windows: Sequence[Mapping[str, Any]], generations: Sequence[int]
-) -> list[Histogram | None]:
-    """Merge the windows' response times, separately for each start of the processes."""
-    responses = []
-    for generation in generations:
-        its_windows = [window for window in windows if window["generation"] == generation]
-        responses.append(merged(decoded(window, "response") for window in its_windows))
-    return responses
-
-
 def resampled(
     parts: Sequence[Histogram | None], weights: Numbers, shares: Sequence[float]
 ) -> list[npt.NDArray[np.float64]]:

@@ -12,6 +12,7 @@ from typing import Any
 
 from ztransport_bench.host.cpu import Spent
 from ztransport_bench.record import statuses
+from ztransport_bench.record.window import Window
 
 __all__ = ["counts", "faults", "is_disturbed", "is_of_the_machine", "is_throttled", "shown"]
 
@@ -80,28 +81,28 @@ def is_of_the_machine(reasons: Sequence[str]) -> bool:
     return _kinds(reasons) <= OF_THE_MACHINE
 
 
-def is_disturbed(window: Mapping[str, Any], *, is_overloaded: bool = False) -> bool:
+def is_disturbed(window: Window, *, is_overloaded: bool = False) -> bool:
     """Whether other work on the machine disturbed a recorded measurement window.
 
     An overload delays the load generator's sends too, so late sends are then no sign of other work.
     """
     disturbances = OF_OTHER_WORK if is_overloaded else OF_THE_MACHINE
-    return bool(_kinds(window["reasons"]) & disturbances)
+    return bool(_kinds(window.reasons) & disturbances)
 
 
-def is_throttled(window: Mapping[str, Any]) -> bool:
+def is_throttled(window: Window) -> bool:
     """Whether a CPU quota stopped the processes during a recorded measurement window."""
-    return THROTTLED in _kinds(window["reasons"])
+    return THROTTLED in _kinds(window.reasons)
 
 
-def counts(window: Mapping[str, Any], *, rough: bool) -> bool:
+def counts(window: Window, *, rough: bool) -> bool:
     """Whether a measurement enters the statistics.
 
     A valid one always does. One that other load on the machine disturbed does only with `rough`.
     """
-    if not window["seconds"] or not window["count"]:
+    if not window.seconds or not window.count:
         return False
-    kinds = _kinds(window["reasons"])
+    kinds = _kinds(window.reasons)
     return kinds <= OF_THE_MACHINE if rough else not kinds
 
 

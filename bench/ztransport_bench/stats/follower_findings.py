@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from ztransport_bench.record import Record
+from ztransport_bench.record.window import Window
 
 BACKGROUND_SHARE_MIN = 0.5
 """A follower is named for background work if it does this much of what the busiest broker does."""
@@ -24,41 +24,38 @@ class Findings:
     """The share of the windows that ended before the brokers' work did."""
 
 
-def summarise_followers(windows: Sequence[Record]) -> Findings:
+def summarise_followers(windows: Sequence[Window]) -> Findings:
     """Summarise the windows that had followers."""
-    with_followers = [window for window in windows if "followers" in window]
-    if not with_followers:
+    followers = [window.followers for window in windows if window.followers]
+    if not followers:
         return Findings()
-    still_working: set[int] = set()
-    for window in with_followers:
-        facts = window["followers"]
-        still_working.update(facts.get("still_working", facts.get("behind", ())))
-    cut_windows = sum(not window["followers"]["is_whole"] for window in with_followers)
     return Findings(
-        still_working=sorted(still_working),
-        in_background=_find_background_workers(with_followers),
-        cut_share=cut_windows / len(with_followers),
+        still_working=sorted({number for facts in followers for number in facts.still_working}),
+        in_background=_find_background_workers(windows),
+        cut_share=sum(not facts.is_whole for facts in followers) / len(followers),
     )
 
 
-def _find_background_workers(windows: Sequence[Record]) -> list[int]:
+def _find_background_workers(windows: Sequence[Window]) -> list[int]:
     """Return the followers that used much CPU time between windows."""
     used_s = defaultdict[int, float](float)
     for window in windows:
-        if "between" not in window:
+        if not (window.followers and window.between):
             continue
-        followers_s = window["followers"].get("between_cpu_s", ())
+        followers_s = window.followers.between_cpu_s
         # Broker 0 is the first one, which is no follower. The window's figure is that of all.
-        used_s[0] += window["between"]["cpu_s"] - sum(followers_s)
+        used_s[0] += window.between.cpu_s - sum(followers_s)
         for number, seconds in enumerate(followers_s, 1):
             used_s[number] += seconds
     least_s = BACKGROUND_SHARE_MIN * max(used_s.values(), default=0)
     return [number for number, seconds in used_s.items() if number != 0 and seconds > least_s]
 
 
-def cpu_share(windows: Sequence[Record]) -> float | None:
+def cpu_share(windows: Sequence[Window]) -> float | None:
     """Return the followers' part of the brokers' CPU time; None if there are no followers."""
-    windows = [window for window in windows if "followers" in window]
-    followers_us = sum(sum(window["followers"]["cpu_us"]) * window["count"] for window in windows)
-    brokers_us = sum((window["cpu_us"]["broker"] or 0) * window["count"] for window in windows)
+    windows = [window for window in windows if window.followers]
+    followers_us = sum(
+        sum(window.followers.cpu_us) * window.count for window in windows if window.followers
+    )
+    brokers_us = sum((window.cpu_us["broker"] or 0) * window.count for window in windows)
     return float(followers_us / brokers_us) if brokers_us else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from statistics import fmean, median
 from typing import Any
 
@@ -12,6 +12,7 @@ from ztransport_bench.host.placement import ON_CLIENT, ROLES
 from ztransport_bench.plan.settings import is_custom
 from ztransport_bench.record import Record, histograms, processors, validity
 from ztransport_bench.record.scenario import Scenario, scenario_of
+from ztransport_bench.record.window import Window
 from ztransport_bench.stats.intervals import Round
 
 __all__ = [
@@ -70,27 +71,27 @@ SHARED_CORE_MAX = 1.05
 """Processes that together use more cores than this cannot be sharing one."""
 
 
-def value(window: Record, metric: str) -> float | None:
+def value(window: Window, metric: str) -> float | None:
     """Return one metric of a measurement window; None if it is unknown.
 
     If `metric` names a process role, such as "broker", the result is its CPU µs per message.
     """
     if metric in SUMMED:
-        return sum(window["cpu_us"].get(role) or 0.0 for role in SUMMED[metric]) or None
+        return sum(window.cpu_us.get(role) or 0.0 for role in SUMMED[metric]) or None
     if metric == THROUGHPUT:
-        return window["count"] / _duration(window) or None
-    return histograms.percentile_us(histograms.decoded(window, "response"), SHARES[metric]) or None
+        return window.count / _duration(window) or None
+    return histograms.percentile_us(window.histogram("response"), SHARES[metric]) or None
 
 
-def round_of(window: Record) -> Round:
+def round_of(window: Window) -> Round:
     """Return the key of the round (one measurement per variant) that a window belongs to.
 
     Older records have no round number, because each of their blocks was a single round.
     """
-    return Round(window["generation"], window["block"], window.get("round", 0))
+    return Round(window.generation, window.block, window.round)
 
 
-def by_round(windows: Sequence[Record], metric: str) -> dict[Round, float]:
+def by_round(windows: Sequence[Window], metric: str) -> dict[Round, float]:
     """Return a metric's value for each round, averaging measurements that were repeated."""
     samples: dict[Round, list[float]] = {}
     for window in windows:
@@ -100,14 +101,14 @@ def by_round(windows: Sequence[Record], metric: str) -> dict[Round, float]:
     return {round_key: fmean(repeats) for round_key, repeats in samples.items()}
 
 
-def counts(windows: Sequence[Record], metric: str, manifest: Record) -> dict[Round, float] | None:
+def counts(windows: Sequence[Window], metric: str, manifest: Record) -> dict[Round, float] | None:
     """Return each round's number of messages, as its weight; None if the metric has no weights.
 
     The CPU time of a user's handler or bodies is averaged over all messages, because rare ones may
     be costly, and a geometric mean of short windows would hide them. An echo of one payload has no
     such messages, so it keeps the geometric mean, which gives a stall less weight.
     """
-    if metric not in SUMMED or not windows or not is_custom(windows[0]["workload"]):
+    if metric not in SUMMED or not windows or not is_custom(windows[0].workload):
         return None
     custom = scenario_of(manifest).custom
     is_echo = custom and not custom.get("handler") and not custom.get("bodies_sha256")
@@ -115,95 +116,95 @@ def counts(windows: Sequence[Record], metric: str, manifest: Record) -> dict[Rou
         return None
     messages: dict[Round, list[int]] = {}
     for window in windows:
-        messages.setdefault(round_of(window), []).append(window["count"])
+        messages.setdefault(round_of(window), []).append(window.count)
     return {round_key: fmean(repeats) for round_key, repeats in messages.items()}
 
 
-def cores(window: Record, roles: Sequence[str] = ROLES) -> float:
+def cores(window: Window, roles: Sequence[str] = ROLES) -> float:
     """The average number of cores that the processes in `roles` kept busy during a measurement."""
-    used_us: float = sum(window["cpu_us"].get(role) or 0.0 for role in roles) * window["count"]
+    used_us: float = sum(window.cpu_us.get(role) or 0.0 for role in roles) * window.count
     return used_us / 1e6 / _duration(window)
 
 
-def _duration(window: Record) -> float:
+def _duration(window: Window) -> float:
     """The seconds that a measurement was under load, without an open loop's final wait."""
-    seconds = float(window["seconds"] or math.inf)  # A window that never ran gets rates of 0.
-    planned_s = window.get("seconds_asked")
-    if window["load"] == "closed" or planned_s is None:
+    seconds = float(window.seconds or math.inf)  # A window that never ran gets rates of 0.
+    planned_s = window.seconds_asked
+    if window.load == "closed" or planned_s is None:
         return seconds
     if seconds <= 1.01 * planned_s:
         return seconds
     return max(float(planned_s), _backlog_end_s(window, planned_s))
 
 
-def _backlog_end_s(window: Record, planned_s: float) -> float:
+def _backlog_end_s(window: Window, planned_s: float) -> float:
     """The seconds until an open loop's backlog was cleared, without the wait for rare slow calls.
 
     A backlog raises the latency steadily, so the p99 shows how far it had grown by the end.
     """
-    seconds = float(window["seconds"])
-    if response := histograms.decoded(window, "response"):
+    seconds = float(window.seconds)
+    if response := window.histogram("response"):
         p99_ns, slowest_ns = response.curve([SHARES[P99], 1])
         waited_for_a_reply = seconds <= planned_s + slowest_ns / 1e9
         if waited_for_a_reply:
             seconds = min(seconds, planned_s + p99_ns / 1e9 / SHARES[P99])
     # Even without a backlog, the last message takes as long as the fastest one.
-    if service := histograms.decoded(window, "service"):
+    if service := window.histogram("service"):
         seconds -= service.value_at(0) / 1e9
     return seconds
 
 
-def outcomes(windows: Sequence[Record]) -> dict[str, Any]:
+def outcomes(windows: Sequence[Window]) -> dict[str, Any]:
     """Count offered, rejected, failed and unfinished messages, in invalid measurements too."""
-    errors = _add_up_counters(windows, "errors")
+    errors = _add_up_counters(window.errors for window in windows)
     errors["not measured"] = sum(
         _planned_messages(window) for window in windows if _was_not_measured(window)
     )
     unfinished = sum(errors[name] for name in validity.UNFINISHED)
     refused = errors["Overloaded"]  # shed by a queue or limit, so it has no latency sample
-    statuses = _add_up_counters(windows, "statuses")
+    statuses = _add_up_counters(window.statuses for window in windows)
     return {
         "statuses": dict(statuses.most_common()),
-        "offered": sum(window["count"] for window in windows) + errors.total(),
-        "rejected": sum(window.get("rejected", 0) for window in windows) + refused,
+        "offered": sum(window.count for window in windows) + errors.total(),
+        "rejected": sum(window.rejected or 0 for window in windows) + refused,
         "failed": errors.total() - unfinished - refused,
         "unfinished": unfinished,
     }
 
 
-def _add_up_counters(windows: Sequence[Record], key: str) -> Counter[str]:
+def _add_up_counters(counters: Iterable[Mapping[str, int]]) -> Counter[str]:
     total = Counter[str]()
-    for window in windows:
-        total += Counter(window.get(key, {}))
+    for counter in counters:
+        total += Counter(counter)
     return total
 
 
-def _was_not_measured(window: Record) -> bool:
+def _was_not_measured(window: Window) -> bool:
     """Whether a window has no result at all, as when the load generator could not connect.
 
     A closed loop that lost its connections in the warm-up sends nothing, and ends early. One that
     lasts its time without sending had a stalled load generator, and an open loop had no arrivals.
     """
-    if window["count"] or window.get("errors"):
+    if window.count or window.errors:
         return False
-    is_early = window["load"] == "closed" and window["seconds"] < window.get("seconds_asked", 0)
-    return is_early or not window["seconds"]
+    is_early = window.load == "closed" and window.seconds < (window.seconds_asked or 0)
+    return is_early or not window.seconds
 
 
-def _planned_messages(window: Record) -> int:
+def _planned_messages(window: Window) -> int:
     """The messages that a window was to send; in closed loop, only the first ones are known."""
-    if window["load"] == "closed":
-        return int(window.get("in_flight") or 1)
-    return math.ceil(float(window["rate_asked"] * window.get("seconds_asked", 0))) or 1
+    if window.load == "closed":
+        return int(window.in_flight or 1)
+    return math.ceil(window.rate * (window.seconds_asked or 0)) or 1
 
 
-def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
+def utilisation(used: Sequence[Window], manifest: Record) -> dict[str, Any]:
     """Return the `Costs` fields for CPU use, saturation, bottleneck and overload.
 
     `used` has the windows of one variant under one load that enter the statistics.
     """
     scenario = scenario_of(manifest)
-    is_open = used[0]["load"] == "open"
+    is_open = used[0].load == "open"
     late_windows = 0
     if is_open:
         late_windows = sum(is_overloaded([window], manifest) for window in used)
@@ -212,8 +213,9 @@ def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
         return overload | _target_utilisation(used, scenario)
 
     total_cores = _mean_cores(used, ROLES)
-    server_share = _busy_share(used, "server_busy_share", ON_SERVER)
-    client_share = _busy_share(used, "client_busy_share", ON_CLIENT)
+    # If a window lacks a side's utilisation, its roles' CPU use stands in.
+    server_share = median(window.server_busy_share or cores(window, ON_SERVER) for window in used)
+    client_share = median(window.client_busy_share or cores(window, ON_CLIENT) for window in used)
     all_share_one_core = len(set(scenario.placement.values())) == 1 and not manifest.get("hosts")
     # Where CPU time leaves out interrupts, only the recorded shares show a full core.
     if all_share_one_core and not processors.hides_interrupt_time(manifest["environment"]):
@@ -234,29 +236,23 @@ def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
     }
 
 
-def _mean_cores(windows: Sequence[Record], roles: Sequence[str]) -> float:
+def _mean_cores(windows: Sequence[Window], roles: Sequence[str]) -> float:
     return fmean(cores(window, roles) for window in windows)
 
 
-def _busy_share(windows: Sequence[Record], key: str, roles: Sequence[str]) -> float:
-    """Return a side's median utilisation. If a window lacks it, its roles' CPU use stands in."""
-    shares: list[float] = [window.get(key) or cores(window, roles) for window in windows]
-    return median(shares)
-
-
-def _target_utilisation(windows: Sequence[Record], scenario: Scenario) -> dict[str, Any]:
+def _target_utilisation(windows: Sequence[Window], scenario: Scenario) -> dict[str, Any]:
     """Return the saturation and bottleneck fields for an endpoint given by --target.
 
     Only the load generator's CPU use is known, because the run did not start the server.
     """
     first = windows[0]
-    client_share = median(window.get("client_busy_share") or 0.0 for window in windows)
-    is_full = client_share >= validity.SATURATED_SHARE and first.get("in_flight") != 1
-    if first["load"] == "open":
+    client_share = median(window.client_busy_share or 0.0 for window in windows)
+    is_full = client_share >= validity.SATURATED_SHARE and first.in_flight != 1
+    if first.load == "open":
         return {"generator_is_saturated": is_full}
     if is_full:
         bottleneck = GENERATOR
-    elif scenario.calibration.get(first["workload"], {}).get("is_plateau"):
+    elif scenario.calibration.get(first.workload, {}).get("is_plateau"):
         bottleneck = SERVER
     else:
         bottleneck = IN_FLIGHT
@@ -264,10 +260,10 @@ def _target_utilisation(windows: Sequence[Record], scenario: Scenario) -> dict[s
 
 
 def _name_bottleneck(
-    windows: Sequence[Record], server_share: float, client_share: float, scenario: Scenario
+    windows: Sequence[Window], server_share: float, client_share: float, scenario: Scenario
 ) -> str:
     """Name a closed loop's bottleneck: the saturated components joined by "+", or `IN_FLIGHT`."""
-    calibration = scenario.calibration.get(windows[0]["workload"], {})
+    calibration = scenario.calibration.get(windows[0].workload, {})
     is_plateau = calibration.get("is_plateau")
 
     # A handler that blocks occupies the server without using its core.
@@ -277,7 +273,7 @@ def _name_bottleneck(
         return SERVER
 
     # With a single message in flight, busy polling makes both cores look saturated.
-    if windows[0].get("in_flight") == 1:
+    if windows[0].in_flight == 1:
         return SERVER if server_share > 2 * client_share else IN_FLIGHT
 
     # Steal time and other programs lower the utilisation that a saturated process can reach.
@@ -300,12 +296,12 @@ def _name_bottleneck(
     return "+".join(dict.fromkeys(components))
 
 
-def _taken_share(window: Record) -> float:
+def _taken_share(window: Window) -> float:
     """Return the share of the cores that the hypervisor and other programs took."""
-    return (window.get("steal_share") or 0) + (window.get("foreign_share") or 0)
+    return (window.steal_share or 0) + (window.foreign_share or 0)
 
 
-def _busy_components(windows: Sequence[Record], roles: Sequence[str]) -> list[str]:
+def _busy_components(windows: Sequence[Window], roles: Sequence[str]) -> list[str]:
     """Name the components (server, proxy, load generator) that use much of the busiest core."""
     work = dict.fromkeys((SERVER, GENERATOR, PROXY), 0.0)
     for role in roles:
@@ -316,22 +312,22 @@ def _busy_components(windows: Sequence[Record], roles: Sequence[str]) -> list[st
     return [component for component in work if work[component] >= PART_SHARE_MIN * total]
 
 
-def is_overloaded(windows: Sequence[Record], manifest: Record) -> bool:
+def is_overloaded(windows: Sequence[Window], manifest: Record) -> bool:
     """Whether open-loop measurements gave up on messages, or together ended far behind schedule."""
-    if any(validity.OVERLOAD_ERRORS & window.get("errors", {}).keys() for window in windows):
+    if any(validity.OVERLOAD_ERRORS & window.errors.keys() for window in windows):
         return True
     planned_s = [_planned_s(window, manifest) for window in windows]
     allowed_s = (1 + LAG_SHARE_MAX) * sum(planned_s)
     # Windows that ended in time need no histogram to be decoded.
-    if sum(window["seconds"] for window in windows) <= allowed_s:
+    if sum(window.seconds for window in windows) <= allowed_s:
         return False
     return sum(map(_backlog_end_s, windows, planned_s)) > allowed_s
 
 
-def _planned_s(window: Record, manifest: Record) -> float:
+def _planned_s(window: Window, manifest: Record) -> float:
     """Return an open-loop window's planned length. Older records do not state it."""
-    stated_s = window.get("seconds_asked") or scenario_of(manifest).open_s
+    stated_s = window.seconds_asked or scenario_of(manifest).open_s
     if stated_s:
         return float(stated_s)
-    sending_s = window.get("sent", 0) / window["rate_asked"]
+    sending_s = window.sent / window.rate
     return float(sending_s or math.inf)

@@ -9,7 +9,8 @@ import math
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Self
 
-from ztransport_bench.record import Record, histograms, validity
+from ztransport_bench.record import validity
+from ztransport_bench.record.window import Window
 from ztransport_bench.stats import metrics
 
 LATE_SHARE = 0.01
@@ -56,21 +57,19 @@ class Count(NamedTuple):
 class Windows:
     """Open-loop windows, which a summary keeps in order to count them for any budget."""
 
-    def __init__(self, windows: Iterable[Record] = ()) -> None:
+    def __init__(self, windows: Iterable[Window] = ()) -> None:
         self._windows = tuple(windows)
 
-    def __iter__(self) -> Iterator[Record]:
+    def __iter__(self) -> Iterator[Window]:
         return iter(self._windows)
 
     def __deepcopy__(self, _: object) -> Self:  # `Summary.as_json` would copy the whole record.
         return self
 
 
-def count_shed(window: Record) -> int:
+def count_shed(window: Window) -> int:
     """Count the replies that were `Overloaded`. Older records know that only for gRPC."""
-    if "shed" in window:
-        return int(window["shed"])
-    return int(window.get("statuses", {}).get("RESOURCE_EXHAUSTED", 0))
+    return window.statuses.get("RESOURCE_EXHAUSTED", 0) if window.shed is None else window.shed
 
 
 def count_at_rate(
@@ -90,27 +89,27 @@ def count_windows(windows: Windows, budget_s: float | None) -> Count:
     return _add_counts(_count_window(window, budget_s) for window in with_continuations(windows))
 
 
-def with_continuations(windows: Iterable[Record]) -> list[Record]:
+def with_continuations(windows: Iterable[Window]) -> list[Window]:
     """Add the load that followed each window until its outage ended. No cost is taken from it."""
     parts = []
     for window in windows:
         parts.append(window)
-        parts.extend(window.get("continuations", ()))
+        parts.extend(window.continuations)
     return parts
 
 
-def is_starved(window: Record) -> bool:
+def is_starved(window: Window) -> bool:
     """Whether other programs kept a server from a load that its cores could carry.
 
     A server that pauses or blocks does not wait for a core, so a busy machine does not excuse it.
     """
-    if "server_runnable_share" not in window:
+    if window.server_runnable_share is None or window.server_busy_share is None:
         return False
-    wanted_share = window["server_runnable_share"] + (window.get("steal_share") or 0)
-    if wanted_share < STARVED_SHARE or not window["sent"]:
+    wanted_share = window.server_runnable_share + (window.steal_share or 0)
+    if wanted_share < STARVED_SHARE or not window.sent:
         return False
-    busy_s_per_message = window["server_busy_share"] * window["seconds"] / window["sent"]
-    needed_share = busy_s_per_message * window["rate_asked"]
+    busy_s_per_message = window.server_busy_share * window.seconds / window.sent
+    needed_share = busy_s_per_message * window.rate
     could_carry = needed_share < validity.SATURATED_SHARE
     return could_carry and validity.is_disturbed(window, is_overloaded=True)
 
@@ -142,12 +141,12 @@ def _add_counts(counts: Iterable[Count]) -> Count:
     return Count(*map(sum, fields))
 
 
-def _count_window(window: Record, budget_s: float | None) -> Count:
+def _count_window(window: Window, budget_s: float | None) -> Count:
     outcomes = metrics.outcomes([window])
     offered = outcomes["offered"]
-    lost = offered - window["count"]
+    lost = offered - window.count
     shed_replies = count_shed(window)
-    unsent = window["errors"].get("Unsent", 0)
+    unsent = window.errors.get("Unsent", 0)
 
     # A reply over the budget is the server's fault only if it is later than a stall explains.
     stall_s = _stall_s(window, budget_s) if budget_s else 0.0
@@ -157,16 +156,16 @@ def _count_window(window: Record, budget_s: float | None) -> Count:
 
     # A send that waits for the server counts as capped. If none was, the load generator left
     # messages unsent because it was stalled itself.
-    unsent_by_stall = unsent if window.get("in_flight_capped") == 0 else 0
+    unsent_by_stall = unsent if window.in_flight_capped == 0 else 0
 
     missed_by_server = late_by_server + lost - unsent_by_stall
     many_missed = missed_by_server >= max(PAUSE_MIN, PAUSE_SHARE * offered)
     # A pause that begins as a window ends delays few messages, but the probe waits for it too.
-    was_silent = window.get("silent_s", 0) > (tolerated_s or math.inf)
+    was_silent = window.silent_s > (tolerated_s or math.inf)
     withheld = _count_withheld(window, tolerated_s or 0.0) if many_missed or was_silent else 0.0
 
     # A reply can be both shed and late, so their sum can exceed the number of replies.
-    missed_replies = min(window["count"], shed_replies + late_by_server + late_by_stall)
+    missed_replies = min(window.count, shed_replies + late_by_server + late_by_stall)
     missed = lost + missed_replies + withheld
     stalled = late_by_stall + unsent_by_stall
     if is_starved(window):
@@ -175,37 +174,37 @@ def _count_window(window: Record, budget_s: float | None) -> Count:
         offered=offered + withheld,
         missed=missed,
         stalled=stalled,
-        shed=shed_replies + window["errors"].get("Overloaded", 0),
+        shed=shed_replies + window.errors.get("Overloaded", 0),
         late=missed_replies - shed_replies + withheld,
         failed=outcomes["failed"],
         unsent=unsent,
     )
 
 
-def _count_later_than(window: Record, seconds: float | None) -> int:
+def _count_later_than(window: Window, seconds: float | None) -> int:
     if not seconds:
         return 0
-    latencies = histograms.decoded(window, "response")
+    latencies = window.histogram("response")
     return latencies.above(round(1e9 * seconds)) if latencies else 0
 
 
-def _stall_s(window: Record, budget_s: float) -> float:
+def _stall_s(window: Window, budget_s: float) -> float:
     """Return the latency that the machine may have added to a window's messages."""
     if not validity.is_disturbed(window):
         return 0.0
-    service = histograms.decoded(window, "service")
+    service = window.histogram("service")
     if service and service.value_at(0) > 1e9 * budget_s:  # Even its fastest reply is late.
         return 0.0
-    delays = histograms.decoded(window, "send_delay")
+    delays = window.histogram("send_delay")
     send_delay_s = delays.value_at(0.99) / 1e9 if delays else 0.0
     return STALLS_MAX * max(TIME_SLICE_S, send_delay_s)
 
 
-def _count_withheld(window: Record, budget_s: float) -> float:
+def _count_withheld(window: Window, budget_s: float) -> float:
     """Count the messages that a pause beyond a window's end would have made late.
 
     The load generator waits for the server instead of sending them (coordinated omission), so a
     freeze of any length would otherwise cost only the rest of one short window.
     """
-    overrun_s = window["seconds"] - (window.get("seconds_asked") or math.inf)
-    return float(window["rate_asked"] * max(0.0, overrun_s - budget_s))
+    overrun_s = window.seconds - (window.seconds_asked or math.inf)
+    return float(window.rate * max(0.0, overrun_s - budget_s))

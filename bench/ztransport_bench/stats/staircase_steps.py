@@ -19,6 +19,7 @@ from statistics import correlation, fmean
 
 from ztransport_bench.record import Record, Run, histograms, validity
 from ztransport_bench.record.scenario import scenario_of
+from ztransport_bench.record.window import Window
 from ztransport_bench.stats import intervals, metrics, missed_messages, terms
 from ztransport_bench.stats.intervals import Estimate, Round
 
@@ -48,31 +49,26 @@ class Step:
     """The factor that corrects `rate` by how far the p99 was from the budget."""
 
 
-def is_step(window: Record) -> bool:
-    """Whether a window belongs to the search."""
-    return bool(window.get("staircase"))
-
-
 def budget_of(manifest: Record) -> float | None:
     """Return the budget that the search followed. A report may later be given another."""
     return scenario_of(manifest).staircase_budget_s
 
 
-def judge_step(window: Record, manifest: Record) -> Step:
+def judge_step(window: Window, manifest: Record) -> Step:
     """Judge one window of the search."""
-    latencies = histograms.decoded(window, "response")
+    latencies = window.histogram("response")
     return Step(
-        workload=window["workload"],
-        variant=window["variant"],
+        workload=window.workload,
+        variant=window.variant,
         round=metrics.round_of(window),
-        rate=window["rate_asked"],
+        rate=window.rate,
         failure=_find_failure(window, latencies, manifest),
         p99_us=latencies.value_at(0.99) / 1e3 if latencies else None,
     )
 
 
 def _find_failure(
-    window: Record, latencies: histograms.Histogram | None, manifest: Record
+    window: Window, latencies: histograms.Histogram | None, manifest: Record
 ) -> str | None:
     """Return the cause for which a window fails; None if it passes."""
     # Failed, shed and late requests share one allowance, and use it up in that order.
@@ -93,8 +89,8 @@ def _find_failure(
     if not (is_late or is_behind):
         return None
 
-    client_busy_share = window.get("client_busy_share") or 0
-    server_busy_share = window.get("server_busy_share") or 0
+    client_busy_share = window.client_busy_share or 0
+    server_busy_share = window.server_busy_share or 0
     if server_busy_share < validity.SATURATED_SHARE <= client_busy_share:
         return terms.GENERATOR_BEHIND
     return terms.OVERLOADED if is_behind else terms.P99
@@ -102,7 +98,7 @@ def _find_failure(
 
 def steps_of(run: Run) -> list[Step]:
     """Judge a run's search. A record that does not ask for the fit keeps its capacities."""
-    steps = [judge_step(window, run.manifest) for window in run.windows if is_step(window)]
+    steps = [judge_step(window, run.manifest) for window in run.rows if window.staircase]
     budget_s = budget_of(run.manifest)
     if not (budget_s and run.scenario.staircase_fit):
         return steps

@@ -26,6 +26,7 @@ from ztransport_bench.record import Record, Run, histograms, validity
 from ztransport_bench.record.histograms import Histogram
 from ztransport_bench.record.limits import Limits, limits_of
 from ztransport_bench.record.scenario import Scenario, scenario_of
+from ztransport_bench.record.window import Window, responses_by_generation
 from ztransport_bench.stats import (
     background_work,
     follower_findings,
@@ -255,11 +256,11 @@ class Scene:
             return True
         return any(validity.OF_OTHER_WORK & costs.invalid.keys() for costs in self.costs)
 
-    def counts(self, window: Record) -> bool:
+    def counts(self, window: Window) -> bool:
         """Whether the given measurement window is valid enough to enter these statistics."""
-        return validity.counts(window, rough=self.rough) and is_in_round(window)
+        return validity.counts(window, rough=self.rough) and window.is_in_round
 
-    def windows(self, run: Run, variant: str | None = None) -> list[Record]:
+    def windows(self, run: Run, variant: str | None = None) -> list[Window]:
         """Return the run's measurement windows for this workload and load.
 
         With `variant`, which may also name the reference echo, return only its usable ones.
@@ -269,8 +270,8 @@ class Scene:
             return [window for window in measured(run) if scene_key(window) == key]
         return [
             window
-            for window in run.windows
-            if window["variant"] == variant and scene_key(window) == key and self.counts(window)
+            for window in run.rows
+            if window.variant == variant and scene_key(window) == key and self.counts(window)
         ]
 
     def of(self, variant: str) -> Costs | None:
@@ -369,7 +370,7 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
     limits = limits or limits_of(run.manifest)
     scenario = run.scenario
     windows = measured(run)
-    by_scene: dict[tuple[str, str, float | None], list[Record]] = {}
+    by_scene: dict[tuple[str, str, float | None], list[Window]] = {}
     for window in windows:
         by_scene.setdefault(scene_key(window), []).append(window)
     keys = sorted(by_scene, key=lambda key: _scene_order(scenario.workloads, *key))
@@ -379,8 +380,8 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
     # A sustained load at a scene's rate is part of that scene. Any other gets its own.
     sustained_loads = [
         _summarise_sustained_load(run, window, limits)
-        for window in run.windows
-        if tails.is_sustained_load(window) and scene_key(window) not in by_scene
+        for window in run.rows
+        if window.unbroken and scene_key(window) not in by_scene
     ]
 
     return Summary(
@@ -392,10 +393,10 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
         disturbed=disturbed,
         throttled=sum(validity.is_throttled(window) for window in windows),
         _sustained_loads=_with_states(sustained_loads, run.manifest),
-        background_share=background_work.background_share(run.windows, run.manifest),
+        background_share=background_work.background_share(run.rows, run.manifest),
         _steps=staircase_steps.steps_of(run),
-        _swing=machine_speed.swing(run.windows),
-        _followers=follower_findings.summarise_followers(run.windows),
+        _swing=machine_speed.swing(run.rows),
+        _followers=follower_findings.summarise_followers(run.rows),
         _limits=limits,
     )
 
@@ -439,23 +440,16 @@ def _with_state(costs: Costs, scene: Scene, peak: Estimate | None, manifest: Rec
     return replace(costs, state=state, is_overloaded=is_overloaded, _is_behind=is_behind)
 
 
-def measured(run: Run) -> list[Record]:
+def measured(run: Run) -> list[Window]:
     """Return a run's interleaved windows, except those of the echo that tracks machine speed."""
     return [
-        window
-        for window in run.windows
-        if is_in_round(window) and window["variant"] != REFERENCE.name
+        window for window in run.rows if window.is_in_round and window.variant != REFERENCE.name
     ]
 
 
-def is_in_round(window: Record) -> bool:
-    """Whether the other variants have a window under the same load, to pair with."""
-    return not (tails.is_sustained_load(window) or staircase_steps.is_step(window))
-
-
-def scene_key(window: Record) -> tuple[str, str, float | None]:
+def scene_key(window: Window) -> tuple[str, str, float | None]:
     """Return the key that groups measurements into a `Scene`: workload, load and offered rate."""
-    return window["workload"], window["load"], window["rate_asked"]
+    return window.workload, window.load, window.rate_asked
 
 
 def _scene_order(
@@ -487,7 +481,7 @@ def _order_variants(names: Collection[str], scenario: Scenario) -> list[str]:
     return sorted(ordered, key=lambda name: name == GATEWAY_TLS)
 
 
-def _summarise_scene(run: Run, windows: Sequence[Record], limits: Limits) -> Scene:
+def _summarise_scene(run: Run, windows: Sequence[Window], limits: Limits) -> Scene:
     """Summarise the measurements of one workload under one load.
 
     Disturbed windows are used too if a variant has too few blocks without them, and more with them.
@@ -495,10 +489,10 @@ def _summarise_scene(run: Run, windows: Sequence[Record], limits: Limits) -> Sce
     scenario = run.scenario
     workload, load, rate = scene_key(windows[0])
     baseline = scenario.variants[0] if scenario.targets else PLAIN
-    variants = _order_variants({window["variant"] for window in windows}, scenario)
-    by_variant: dict[str, list[Record]] = {variant: [] for variant in variants}
+    variants = _order_variants({window.variant for window in windows}, scenario)
+    by_variant: dict[str, list[Window]] = {variant: [] for variant in variants}
     for window in windows:
-        by_variant[window["variant"]].append(window)
+        by_variant[window.variant].append(window)
 
     valid_blocks = _count_usable_blocks(by_variant, baseline, rough=False)
     rough_blocks = _count_usable_blocks(by_variant, baseline, rough=True)
@@ -509,7 +503,7 @@ def _summarise_scene(run: Run, windows: Sequence[Record], limits: Limits) -> Sce
             is_rough = True
     usable_blocks = rough_blocks if is_rough else valid_blocks
 
-    generations = sorted({window["generation"] for window in windows})
+    generations = sorted({window.generation for window in windows})
     rows = {
         variant: Row(by_variant[variant], generations, run.manifest, rough=is_rough)
         for variant in variants
@@ -535,18 +529,18 @@ def _summarise_scene(run: Run, windows: Sequence[Record], limits: Limits) -> Sce
     return replace(scene, costs=[_with_additions(scene, costs) for costs in all_costs])
 
 
-def _summarise_sustained_load(run: Run, window: Record, limits: Limits) -> Scene:
+def _summarise_sustained_load(run: Run, window: Window, limits: Limits) -> Scene:
     """Summarise a sustained load as a scene with one variant and one window."""
     # The run's windows are left out, or this one would be found in them and counted twice.
     scene = _summarise_scene(replace(run, windows=[]), [window], limits)
     return replace(scene, costs=[replace(costs, unbroken=costs.overall) for costs in scene.costs])
 
 
-def _find_sustained_loads(run: Run, like: Record) -> list[Record]:
+def _find_sustained_loads(run: Run, like: Window) -> list[Window]:
     """Return the sustained loads with the variant, workload and rate of the window `like`."""
     key = scene_key(like)
-    loads = filter(tails.is_sustained_load, run.windows)
-    return [load for load in loads if load["variant"] == like["variant"] and scene_key(load) == key]
+    loads = (window for window in run.rows if window.unbroken)
+    return [load for load in loads if load.variant == like.variant and scene_key(load) == key]
 
 
 def _with_additions(scene: Scene, costs: Costs) -> Costs:
@@ -571,16 +565,16 @@ def _with_additions(scene: Scene, costs: Costs) -> Costs:
     )
 
 
-def _is_disturbed(window: Record, manifest: Record, scenario: Scenario) -> bool:
+def _is_disturbed(window: Window, manifest: Record, scenario: Scenario) -> bool:
     # `--rate auto` offers too much on purpose, in enough windows to make a quiet machine look busy.
     is_overloaded = False
-    if scenario.ladder and window["rate_asked"] and window["count"]:
+    if scenario.ladder and window.rate_asked and window.count:
         is_overloaded = metrics.is_overloaded([window], manifest)
     return validity.is_disturbed(window, is_overloaded=is_overloaded)
 
 
 def _count_usable_blocks(
-    by_variant: Mapping[str, Sequence[Record]], baseline: str, *, rough: bool
+    by_variant: Mapping[str, Sequence[Window]], baseline: str, *, rough: bool
 ) -> dict[str, int]:
     """Count each variant's usable blocks (repetitions of the experiment).
 
@@ -599,8 +593,8 @@ def _count_usable_blocks(
     return blocks
 
 
-def _count_blocks(windows: Sequence[Record]) -> int:
-    return len({window["block"] for window in windows})
+def _count_blocks(windows: Sequence[Window]) -> int:
+    return len({window.block for window in windows})
 
 
 def _lacks_blocks(usable: int, blocks: int) -> bool:
@@ -650,7 +644,7 @@ class Row:
 
     def __init__(
         self,
-        windows: Sequence[Record],
+        windows: Sequence[Window],
         generations: Sequence[int],
         manifest: Record,
         *,
@@ -667,9 +661,9 @@ class Row:
         self._values = {metric: metrics.by_round(used, metric) for metric in averaged}
         self._counts = {metric: metrics.counts(used, metric, manifest) for metric in averaged}
 
-        responses = histograms.by_generation(used, generations)
+        responses = responses_by_generation(used, generations)
         self._response = histograms.merged(responses)
-        shares = list(metrics.SHARES.values()) if windows[0]["load"] == "open" else []
+        shares = list(metrics.SHARES.values()) if windows[0].load == "open" else []
         by_share = intervals.percentiles(responses, shares, _count_blocks(used), manifest["seed"])
         self.latencies: dict[str, Percentile] = {
             metric: by_share[share] for metric, share in metrics.SHARES.items() if share in by_share
@@ -715,7 +709,7 @@ class Row:
         variant: str,
         baseline: Row,
         blocks_counted: int,
-        sustained_loads: Sequence[Record],
+        sustained_loads: Sequence[Window],
         limits: Limits,
     ) -> Costs:
         """Compute this variant's results. `baseline` is plaintext's row, if that was measured."""
@@ -724,12 +718,12 @@ class Row:
         invalid = [window for window in windows if not validity.counts(window, rough=False)]
         means = {metric: self._paired_mean(metric, baseline) for metric in self._values}
         role_cpu_us = {role: mean.median for role in ROLES if (mean := means[role])}
-        completed = sum(window["count"] for window in used)
+        completed = sum(window.count for window in used)
 
         throughput = means[THROUGHPUT]
         bytes_per_second = None
-        if throughput and "bytes" in used[0]:
-            total_bytes = sum(window.get("bytes", 0) for window in used)
+        if throughput and used[0].bytes is not None:
+            total_bytes = sum(window.bytes or 0 for window in used)
             bytes_per_message = total_bytes / max(1, completed)
             bytes_per_second = throughput.median * bytes_per_message
 
@@ -742,7 +736,7 @@ class Row:
         outcomes = metrics.outcomes(all_windows)
         utilisation = metrics.utilisation(used, self._manifest) if used else {}
 
-        if windows[0]["load"] == "closed":  # A closed loop has no send delay.
+        if windows[0].load == "closed":  # A closed loop has no send delay.
             service = self._response
             send_delay = None
         else:
@@ -764,7 +758,7 @@ class Row:
             followers_cpu_us=followers_cpu_us,
             throughput=throughput,
             bytes_per_second=bytes_per_second,
-            in_flight=windows[0].get("in_flight"),
+            in_flight=windows[0].in_flight,
             p50_us=latencies.get(P50),
             p90_us=latencies.get(P90),
             p99_us=latencies.get(P99),
@@ -779,18 +773,18 @@ class Row:
         )
 
 
-def _count_by_reason(windows: Sequence[Record]) -> dict[str, int]:
+def _count_by_reason(windows: Sequence[Window]) -> dict[str, int]:
     """Count the windows with each kind of reason, in the order in which the kinds first occur."""
     counts = Counter[str]()
     for window in windows:
-        kinds = [reason.partition(":")[0] for reason in window["reasons"]]
+        kinds = [reason.partition(":")[0] for reason in window.reasons]
         for kind in dict.fromkeys(kinds):
             counts[kind] += 1
     return dict(counts)
 
 
-def _merge_histograms(windows: Sequence[Record], kind: str) -> Histogram | None:
-    return histograms.merged(histograms.decoded(window, kind) for window in windows)
+def _merge_histograms(windows: Sequence[Window], kind: str) -> Histogram | None:
+    return histograms.merged(window.histogram(kind) for window in windows)
 
 
 def _percentiles_us(histogram: Histogram | None) -> dict[float, float | None]:

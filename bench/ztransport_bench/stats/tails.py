@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from ztransport_bench.record import Record, histograms, validity
 from ztransport_bench.record.limits import Limits
+from ztransport_bench.record.window import Window, responses_by_generation
 from ztransport_bench.stats import intervals, metrics
 from ztransport_bench.stats.intervals import Estimate
 from ztransport_bench.stats.missed_messages import LATE_SHARE, Windows, count_shed
@@ -67,19 +68,14 @@ class Tail:
         return self.seconds < min(CUT_S_MIN, self._planned_s / 2)
 
 
-def is_sustained_load(window: Record) -> bool:
-    """Whether a window is the sustained load that ends a run, which belongs to no round."""
-    return bool(window.get("unbroken"))
-
-
-def pool_windows(windows: Sequence[Record], manifest: Record, limits: Limits) -> Tail | None:
+def pool_windows(windows: Sequence[Window], manifest: Record, limits: Limits) -> Tail | None:
     """Pool one variant's windows at one rate; None if there are none, or in closed loop."""
-    if not windows or windows[0]["load"] != "open":
+    if not windows or windows[0].load != "open":
         return None
-    generations = sorted({window["generation"] for window in windows})
-    by_generation = histograms.by_generation(windows, generations)
+    generations = sorted({window.generation for window in windows})
+    by_generation = responses_by_generation(windows, generations)
     pooled = histograms.merged(by_generation)
-    count = sum(window["count"] for window in windows)
+    count = sum(window.count for window in windows)
     shed = sum(map(count_shed, windows))
 
     p50_us = p99_us = slowest_us = None
@@ -87,14 +83,14 @@ def pool_windows(windows: Sequence[Record], manifest: Record, limits: Limits) ->
         shares = [0.5, _p99_share(shed, count, limits), 1]
         p50_us, p99_us, slowest_us = (latency_ns / 1e3 for latency_ns in pooled.curve(shares))
 
-    blocks = len({window["block"] for window in windows})
+    blocks = len({window.block for window in windows})
     resampled = intervals.percentiles(by_generation, [0.99], blocks, manifest["seed"]).get(0.99)
     estimate = resampled.estimate() if resampled else None
     p99_interval = None
     if estimate and p99_us:  # The interval keeps its relative width, around the p99 found above.
         p99_interval = estimate.scaled(p99_us / estimate.median)
 
-    lengths_s = [window.get("seconds_asked") or window["seconds"] for window in windows]
+    lengths_s = [window.seconds_asked or window.seconds for window in windows]
     outcomes = metrics.outcomes(windows)
     cpu_us = sum(map(_server_cpu_us, windows))
     judged_windows = [_without_final_wait(window) for window in windows]
@@ -111,11 +107,11 @@ def pool_windows(windows: Sequence[Record], manifest: Record, limits: Limits) ->
         shed=shed,
         server_cpu_us=cpu_us / count if cpu_us else None,
         _p999_us=histograms.percentile_us(pooled, 0.999),
-        _unsent=sum(window.get("errors", {}).get("Unsent", 0) for window in windows),
-        _rejected=sum(window.get("rejected", 0) for window in windows),
+        _unsent=sum(window.errors.get("Unsent", 0) for window in windows),
+        _rejected=sum(window.rejected or 0 for window in windows),
         _failed=outcomes["failed"],
         _windows=Windows(windows),
-        _planned_s=sum(window.get("seconds_planned", 0) for window in windows),
+        _planned_s=sum(window.seconds_planned for window in windows),
     )
 
 
@@ -129,23 +125,22 @@ def _p99_share(shed: int, count: int, limits: Limits) -> float:
     return 0.99
 
 
-def _server_cpu_us(window: Record) -> float:
+def _server_cpu_us(window: Window) -> float:
     """Return the CPU time of the server's side for all messages of a window."""
-    count: int = window["count"]
-    return (metrics.value(window, metrics.SERVER_CPU) or 0) * count
+    return (metrics.value(window, metrics.SERVER_CPU) or 0) * window.count
 
 
-def _without_final_wait(window: Record) -> Record:
+def _without_final_wait(window: Window) -> Window:
     """Take the wait for a few unanswered messages out of a sustained load: it is no backlog."""
-    if not is_sustained_load(window):
+    if not window.unbroken:
         return window
-    errors = window.get("errors", {})
+    errors = window.errors
     lost = sum(errors.get(name, 0) for name in validity.OVERLOAD_ERRORS)
-    are_few = 0 < lost <= LATE_SHARE * (window["count"] + lost)
+    are_few = 0 < lost <= LATE_SHARE * (window.count + lost)
     if not are_few or "Unsent" in errors:
         return window
-    latencies = histograms.decoded(window, "response")
+    latencies = window.histogram("response")
     if not latencies:
         return window
-    last_reply_s = window["seconds_asked"] + latencies.value_at(1) / 1e9
-    return {**window, "errors": {}, "seconds": min(window["seconds"], last_reply_s)}
+    last_reply_s = (window.seconds_asked or 0) + latencies.value_at(1) / 1e9
+    return window.changed(errors={}, seconds=min(window.seconds, last_reply_s))

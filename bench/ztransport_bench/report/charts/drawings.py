@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
@@ -107,8 +106,7 @@ def _draw_sizes(run: Run, sizes: size_groups.Sweeps) -> Iterator[Drawing]:
     for number, (caption, figure) in enumerate(size_charts.by_caption(sizes)):
         yield Drawing(figure, f"sizes{number}", caption, size_charts.REMARK)
     for size, sweep in sizes.items():
-        windows = [window for window in run.windows if window["workload"] == sweep.workload]
-        part = replace(run, windows=windows)
+        part = run.with_rows(window for window in run.rows if window.workload == sweep.workload)
         yield from _draw_timelines(part, sweep.budget_s, size_tables.span([size]))
 
 
@@ -166,7 +164,7 @@ def _plot_latency(sweep: Sweep) -> Figure:
 def _draw_timelines(run: Run, budget_s: float | None, part: str = "") -> Iterator[Drawing]:
     """Draw each sustained load over time. `part` names the size or side that `run` holds."""
     id_suffix = "".join(character for character in part if character.isalnum())
-    for number, window in enumerate(run.windows):
+    for number, window in enumerate(run.rows):
         figure = timeline.chart(window, budget_s)
         if figure is None:
             continue

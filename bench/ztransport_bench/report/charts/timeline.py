@@ -9,7 +9,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, MaxNLocator, NullLocator
 
-from ztransport_bench.record import Record
+from ztransport_bench.record.window import Second, Window
 from ztransport_bench.report.charts import plots, style
 from ztransport_bench.report.format import words
 
@@ -19,24 +19,24 @@ LINES = {
     "p99_us": ("sustained p99", "#e69f00"),
     "p50_us": ("median", "#0072b2"),
 }
-"""The label and colour of each line, by its key in a second's figures."""
+"""The label and colour of each line, by its field of a `Second`."""
 MEMORY_COLOUR = "#009e73"
 MEMORY_MARGIN = 0.05
 """The memory's axis extends this far beyond the values, so that a few pages look flat."""
 HEIGHT_INCHES = 3.6
 
 
-def caption(window: Record) -> str:
+def caption(window: Window) -> str:
     """Name a sustained load."""
-    return f"Sustained load: {words.way(window['variant'])} at {window['rate_asked']:,.0f}/s"
+    return f"Sustained load: {words.way(window.variant)} at {window.rate:,.0f}/s"
 
 
-def chart(window: Record, budget_s: float | None) -> Figure | None:
+def chart(window: Window, budget_s: float | None) -> Figure | None:
     """Plot the latency and memory of each second; None if the window has no such figures."""
-    seconds = window.get("per_second", [])
-    if not (window["rate_asked"] and any(second["p50_us"] for second in seconds)):
+    seconds = window.per_second
+    if not (window.rate_asked and any(second.p50_us for second in seconds)):
         return None
-    has_memory = any(second["memory_bytes"] for second in seconds)  # a target's is unknown
+    has_memory = any(second.memory_bytes for second in seconds)  # a target's is unknown
     heights = [2, 1] if has_memory else [1]
     with style.applied(plots.STYLE):
         figure = Figure((plots.WIDTH_INCHES, HEIGHT_INCHES), layout="constrained")
@@ -61,11 +61,13 @@ def align(figures: Sequence[Figure]) -> None:
         plots.latency_range(figure.axes[0], min(ends) * plots.MARGIN, max(ends) / plots.MARGIN)
 
 
-def _draw_latency(panel: Axes, seconds: Sequence[Record], budget_s: float | None) -> None:
-    heights_us = [second[key] for second in seconds for key in LINES if second[key]]
+def _draw_latency(panel: Axes, seconds: Sequence[Second], budget_s: float | None) -> None:
+    heights_us = [
+        getattr(second, key) for second in seconds for key in LINES if getattr(second, key)
+    ]
     for key, (label, colour) in LINES.items():
         # A second without a figure leaves a gap in the line.
-        latencies_us = [second[key] or math.nan for second in seconds]
+        latencies_us = [getattr(second, key) or math.nan for second in seconds]
         panel.plot(range(1, len(seconds) + 1), latencies_us, ".-", color=colour, label=label)
     if budget_s:
         budget_us = 1e6 * budget_s
@@ -77,8 +79,8 @@ def _draw_latency(panel: Axes, seconds: Sequence[Record], budget_s: float | None
     panel.yaxis.set_major_formatter(FuncFormatter(lambda us, _: words.duration(us)))
 
 
-def _draw_memory(panel: Axes, seconds: Sequence[Record]) -> None:
-    memory_mib = [(second["memory_bytes"] or math.nan) / 2**20 for second in seconds]
+def _draw_memory(panel: Axes, seconds: Sequence[Second]) -> None:
+    memory_mib = [(second.memory_bytes or math.nan) / 2**20 for second in seconds]
     known_mib = [mib for mib in memory_mib if not math.isnan(mib)]
     panel.plot(range(1, len(seconds) + 1), memory_mib, ".-", color=MEMORY_COLOUR)
     panel.set_ylim((1 - MEMORY_MARGIN) * min(known_mib), (1 + MEMORY_MARGIN) * max(known_mib))
