@@ -68,6 +68,7 @@ async def main():
         await expect_backlog(2)
         async with subscribe(peer, "orders") as orders:
             assert [(await anext(orders)).payload for _ in range(2)] == [b"tea", b"milk"]
+            orders.acknowledge()
         await expect_backlog(0)
 
         broker.node.handle_stream("watch", watch)
