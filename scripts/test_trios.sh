@@ -15,5 +15,6 @@ for release in "${releases[@]}"; do
     fi
     echo "$name"
     PYTHONDONTWRITEBYTECODE='' PYTHONPATH="$folder/$name" "$python" -m pytest --quiet -m "not slow" \
-        tests/core/test_{borrowed_task,ctrl_c,lone_steps,trio_internals,trio_poller}.py "$@"
+        tests/core/test_ctrl_c.py \
+        tests/core/backends/test_{borrowed_task,lone_steps,trio_internals,trio_poller}.py "$@"
 done

@@ -125,7 +125,7 @@ def _write_token(folder: Path) -> str:
     from joserfc import jwt
     from joserfc.jwk import ECKey
 
-    from ztransport.edge.signed_log import SigningKey
+    from ztransport.edge.audit._signed_log import SigningKey
 
     key = ECKey.generate_key("P-256", {"kid": "1"})
     (folder / "keys").mkdir()

@@ -83,7 +83,7 @@ DRAIN_TIMED_OUT: Final = (
 
 _BUILT_IN: Final = tuple(
     f"ztransport.{name}"
-    for name in ("broker", "gateway", "cli", "cluster", "tracing", "_broker", "_core.health")
+    for name in ("broker", "gateway", "cli", "_cluster", "tracing", "_broker", "_core.health")
 )
 """The modules whose synchronous handlers run none of the program's code, other than an argument."""
 

@@ -9,8 +9,8 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
-from ztransport._broker.lanes.groups import _lanes
 from ztransport.pubsub import publish, subscribe
+from ztransport.pubsub._lanes.groups import _lanes
 from ztransport.topics import Topics
 
 SETTINGS = {"cluster": roles.CLUSTER, "node_id": "shop", "tls": None, "drain_timeout": 0}
@@ -18,7 +18,7 @@ SETTINGS = {"cluster": roles.CLUSTER, "node_id": "shop", "tls": None, "drain_tim
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+    monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
 
 
 @asynccontextmanager

@@ -7,16 +7,16 @@ import pytest
 import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import until
-from ztransport._broker.storage.losses import Losses
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
+from ztransport.topics._losses import Losses
 
 any_partitions = pytest.mark.parametrize("partitions", [1, 3])
 
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+    monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
 
 
 @asynccontextmanager
@@ -140,7 +140,7 @@ async def test_a_stream_that_asks_for_the_age_gets_the_loss_there_once():
 
 
 def test_the_oldest_loss_gives_way(monkeypatch):
-    monkeypatch.setattr("ztransport._broker.storage.losses.LOSSES_MAX", 2)
+    monkeypatch.setattr("ztransport.topics._losses.LOSSES_MAX", 2)
     losses = Losses()
     for name in "abc":
         losses.note(name, name, 0, is_known=False)

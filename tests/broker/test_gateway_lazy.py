@@ -114,8 +114,8 @@ async def test_a_draining_broker_gets_the_delayed_acknowledgements_at_once():
 @pytest.mark.parametrize("stop", ["exit", "cancel", "stop_relays"])
 async def test_a_stop_acknowledges_exactly_what_was_finished(monkeypatch, stop, drain_timeout):
     # Waiting for the unfinished message would outlast the test.
-    monkeypatch.setattr("ztransport.gateway._COLLECT_SECONDS_MIN", 500)
-    monkeypatch.setattr("ztransport.gateway._COLLECT_SECONDS_MAX", 500)
+    monkeypatch.setattr("ztransport.gateway._server._COLLECT_SECONDS_MIN", 500)
+    monkeypatch.setattr("ztransport.gateway._server._COLLECT_SECONDS_MAX", 500)
     async with open_path(drain_timeout=drain_timeout) as path:
         for message in (b"job", b"job", b"job", b"stall"):
             await path.pass_one(message)
@@ -129,7 +129,7 @@ async def test_a_stop_acknowledges_exactly_what_was_finished(monkeypatch, stop, 
 
 @pytest.mark.slow
 async def test_a_silent_subscriber_does_not_hold_up_a_stop_for_good(monkeypatch):
-    monkeypatch.setattr("ztransport.gateway._COLLECT_SECONDS_MAX", 0.01)
+    monkeypatch.setattr("ztransport.gateway._server._COLLECT_SECONDS_MAX", 0.01)
     async with (
         roles.broker() as broker,
         roles.gateway(broker.node.address, drain_timeout=0) as gateway,

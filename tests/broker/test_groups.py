@@ -18,7 +18,7 @@ SETTINGS = {"cluster": roles.CLUSTER, "node_id": "shop", "tls": None, "drain_tim
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+    monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
     monkeypatch.setattr("ztransport._group.calls.PAUSE_SECONDS", 0)
 
 

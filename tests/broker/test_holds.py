@@ -13,10 +13,10 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.servers import PLAINTEXT, running_server
 from tests.support.waiting import until
-from ztransport._broker.storage.holds import HoldTime
 from ztransport._broker.wire import Block
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
+from ztransport.topics._holds import HoldTime
 
 BILLING = {"orders": ["billing"]}
 
@@ -56,7 +56,7 @@ def test_no_limit_takes_a_place_before_it_expires(limit, clock, caplog, monkeypa
             return not error.retry_safe
 
     if limit == "memory":
-        monkeypatch.setattr("ztransport._broker.storage.memory.queues_limit", lambda: 200)
+        monkeypatch.setattr("ztransport.topics._memory.queues_limit", lambda: 200)
     topics = held(clock, queue_messages_max=3 if limit == "queue" else 9, topics_max=1)
     visit(topics, "billing")
     assert flows(topics, 3)

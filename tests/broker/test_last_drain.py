@@ -9,7 +9,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.addresses import own_loopback
 from tests.support.waiting import HANG_SECONDS, until
-from ztransport._broker.lanes import wire
+from ztransport._broker import lane_wire
 from ztransport.broker import Broker, open_broker
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
@@ -59,8 +59,8 @@ async def test_a_request_that_is_never_forwarded_fails_as_retry_safe(subject):
 
 async def test_a_reopened_lane_keeps_no_message_at_the_gateway_after_the_brokers_goaway():
     async with draining(is_announced=True) as (_, peer, _):
-        await (opening := peer._request(wire.OPEN, wire.NUMBER.pack(0), None, None))
-        subject = wire.subject(*wire.LAYOUT.unpack(opening.unwrap()), 0)
+        await (opening := peer._request(lane_wire.OPEN, lane_wire.NUMBER.pack(0), None, None))
+        subject = lane_wire.subject(*lane_wire.LAYOUT.unpack(opening.unwrap()), 0)
         with pytest.raises(zt.ShuttingDown, match="is stopping"):
             await peer._request(subject, b"", 4.0, {"topic": b"orders"})
 

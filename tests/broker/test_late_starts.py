@@ -12,8 +12,7 @@ from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
 from ztransport._broker import wire
-from ztransport._broker.client import source
-from ztransport.pubsub import subscribe
+from ztransport.pubsub import _source, subscribe
 from ztransport.topics import Topics
 
 pytestmark = pytest.mark.default_timeouts
@@ -24,10 +23,10 @@ both_kinds = pytest.mark.parametrize("partition", [0, "all"])
 def clock(monkeypatch):
     """The clock that times starts and the consumption of messages. Only the test advances it."""
     stopped = SimpleNamespace(now=0.0, monotonic=lambda: stopped.now)
-    monkeypatch.setattr(source, "time", stopped)
-    monkeypatch.setattr("ztransport.topics.time", stopped)
-    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
-    monkeypatch.setattr("ztransport.gateway.REDIAL_SECONDS", 0.02)
+    monkeypatch.setattr(_source, "time", stopped)
+    monkeypatch.setattr("ztransport.topics._queues.time", stopped)
+    monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
+    monkeypatch.setattr("ztransport.gateway._server.REDIAL_SECONDS", 0.02)
     return stopped
 
 
@@ -193,7 +192,7 @@ async def test_only_the_partitions_of_the_silent_broker_have_a_gap(monkeypatch):
             await has_begun.wait()
         await broker._subscribe(stream)
 
-    monkeypatch.setattr("ztransport._broker.client.merge._SILENCE_SECONDS", 0.01)
+    monkeypatch.setattr("ztransport.pubsub._merge._SILENCE_SECONDS", 0.01)
     has_begun, gaps = trio.Event(), []
     async with roles.served(topics := Topics(partitions=2)) as (broker, peer):
         broker.node.handle_stream("subscribe", accept_late)
@@ -237,7 +236,7 @@ async def test_many_partitions_may_take_longer_to_open_but_only_while_they_are_r
 
 def test_late_starts_are_logged_once_a_minute(caplog, monkeypatch, clock):
     monkeypatch.setattr("ztransport._broker.reports.time", clock)
-    warnings = source.Warnings()
+    warnings = _source.Warnings()
     for seconds, lines in ((0, 1), (59, 1), (60, 2)):
         clock.now = seconds
         warnings.late_start("jobs")

@@ -13,7 +13,8 @@ from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
 from ztransport.broker import open_broker
-from ztransport.gateway import RELAYS_MAX, Gateway, open_brokers
+from ztransport.gateway import Gateway, open_brokers
+from ztransport.gateway._server import RELAYS_MAX
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ztransport._broker.lanes.paths import Paths
 from ztransport._group.balancer import Endpoint
+from ztransport.pubsub._lanes.paths import Paths
 
 
 def compare(paths, began, **seconds):

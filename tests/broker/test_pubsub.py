@@ -22,7 +22,7 @@ both_routes = pytest.mark.parametrize("is_direct", [True, False])
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+    monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
 
 
 @asynccontextmanager

@@ -21,7 +21,7 @@ SETTINGS = {"cluster": roles.CLUSTER, "tls": None, "drain_timeout": 0}
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("ztransport.pubsub._PAUSE_SECONDS_MAX", 0.02)
+    monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
 
 
 async def offsets(subscriber, count):
@@ -88,7 +88,7 @@ async def test_a_subscriber_fails_over_within_a_group_until_that_is_closed(parti
 
 @pytest.mark.parametrize("limit", ["queue", "memory", "topics", "subscriptions"])
 def test_after_a_gateways_stop_no_limit_takes_a_place_for_five_seconds(limit, monkeypatch):
-    monkeypatch.setattr("ztransport._broker.storage.memory.queues_limit", lambda: 1_000)
+    monkeypatch.setattr("ztransport.topics._memory.queues_limit", lambda: 1_000)
     topics = Topics(queue_messages_max=6, topics_max=1, subscriptions_max=2)
 
     def press(partition):
@@ -156,7 +156,7 @@ def test_the_client_does_not_import_trio():
 
 
 async def test_a_stopping_gateway_answers_running_requests_before_it_ends_streams(monkeypatch):
-    monkeypatch.setattr("ztransport.gateway._ANSWER_SECONDS_MAX", 60)
+    monkeypatch.setattr("ztransport.gateway._server._ANSWER_SECONDS_MAX", 60)
     has_arrived, relays = trio.Event(), []
 
     async def answer_late(_):

@@ -10,7 +10,7 @@ import trio
 from tests.support import roles
 from tests.support.links import linked
 from tests.support.waiting import until
-from ztransport._broker import names
+from ztransport.gateway import _names
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 
@@ -54,7 +54,7 @@ class Site(trio.abc.HostnameResolver):
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr(names, "PAUSE_SECONDS_MIN", 0.05)
+    monkeypatch.setattr(_names, "PAUSE_SECONDS_MIN", 0.05)
 
 
 @asynccontextmanager
@@ -110,7 +110,7 @@ async def test_a_name_that_leads_to_another_broker_for_good_is_dialled_ever_more
         await until(lambda: sum(name == "b1.test" for name, _ in site.lookups) > 5)
         times = [time for name, time in site.lookups if name == "b1.test"]
         for number, (before, after) in enumerate(itertools.pairwise(times)):
-            assert after - before >= names.PAUSE_SECONDS_MIN * 2**number
+            assert after - before >= _names.PAUSE_SECONDS_MIN * 2**number
         await site.publish_until_at(peer, 0)
         assert MOVED not in caplog.text
 
@@ -129,9 +129,9 @@ async def test_a_name_that_takes_over_a_freed_node_id_is_not_dialled_again():
         site.brokers.append(third)
         site.move(site.links[0], 2)
         await until(lambda: site.gateway.brokers.peers[0].node_id == "b2")
-        await trio.sleep(names._SETTLE_SECONDS)
+        await trio.sleep(_names._SETTLE_SECONDS)
         site.move(site.links[1], 0)
         await until(lambda: site.gateway.brokers.peers[1].node_id == "b0")
         count = len(site.lookups)
-        await trio.sleep(20 * names.PAUSE_SECONDS_MIN)
+        await trio.sleep(20 * _names.PAUSE_SECONDS_MIN)
         assert len(site.lookups) == count

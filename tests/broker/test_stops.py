@@ -36,7 +36,7 @@ def timeouts(monkeypatch):
     monkeypatch.setattr(Shutdown, "wait_drained", drain)
     monkeypatch.setattr(trio, "move_on_after", limit)
     for name in ("OPEN_TIMEOUT_SECONDS", "_ANSWER_SECONDS_MAX"):
-        monkeypatch.setattr(f"ztransport.gateway.{name}", 3_600)
+        monkeypatch.setattr(f"ztransport.gateway._server.{name}", 3_600)
     return lambda: nodes + [function for function, scope in scopes if scope.cancelled_caught]
 
 

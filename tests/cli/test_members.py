@@ -13,9 +13,9 @@ import trio
 
 import ztransport as zt
 from tests.support.commands import ztransport
+from ztransport._cluster.views import Member
 from ztransport.certs import create_authority
 from ztransport.cli import members
-from ztransport.cluster._views import Member
 
 KEY = bytes(range(32))
 

@@ -10,24 +10,25 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 import ztransport as zt
 from tests.support.commands import ztransport
-from ztransport import users
+from ztransport import _users
 from ztransport._formats import files as _files
 from ztransport._formats.yaml import read_yaml
+from ztransport._security import read_password
 from ztransport.cli import members
-from ztransport.edge import Access, access
+from ztransport.edge import Access
+from ztransport.edge._access import interceptor
 from ztransport.edge.audit import AuditLog
-from ztransport.edge.signed_log import SigningKey, VerifierKey
+from ztransport.edge.audit._signed_log import SigningKey, VerifierKey
 from ztransport.edge.tokens import Tokens
-from ztransport.security import read_password
 
 HASH = argon2.PasswordHasher(1, 8, 1).hash("pw")
 KEY = SigningKey("edge", Ed25519PrivateKey.generate())
 READERS = {
-    "users": (users.read, f"ada:{HASH}\nzoë:{HASH}\n", {"ada": HASH, "zoë": HASH}),
+    "users": (_users.read, f"ada:{HASH}\nzoë:{HASH}\n", {"ada": HASH, "zoë": HASH}),
     "rules": (
-        access.read,
+        interceptor.read,
         '[[allow]]\ncallers = "zoë"\ncalls = "*"\n',
-        (access.Rule(callers="zoë", calls="*"),),
+        (interceptor.Rule(callers="zoë", calls="*"),),
     ),
     "config": (partial(_files.read_toml, remedy=""), 'cluster = "c"\n', {"cluster": "c"}),
     "zeebe": (read_yaml, "a:\n  b: c\n", [{"a": {"b": "c"}}]),
@@ -98,7 +99,7 @@ def test_removing_a_user_follows_a_symlink_and_keeps_comments(link):
     link.write_text(f"#eve:{HASH}\nada:{HASH}\nbob:{HASH} # on call\nada:{HASH}\n")
     assert ztransport("users", "remove", str(link), "ada").returncode == 0
     assert link.with_name("file").read_text() == f"#eve:{HASH}\nbob:{HASH} # on call\n"
-    assert list(users.read(link)) == ["bob"]
+    assert list(_users.read(link)) == ["bob"]
 
 
 def test_errors_hide_a_secret_key_passed_in_place_of_a_file_path(authority, tmp_path):
@@ -131,4 +132,4 @@ def test_errors_hide_a_secret_key_passed_in_place_of_a_file_path(authority, tmp_
 def test_an_oversized_users_file_gets_no_advice_to_create_it(link):
     os.truncate(link, _files.TABLE_BYTES_MAX + 1)
     with pytest.raises(zt.ConfigurationError, match=r"is larger than \d+ bytes; remove users"):
-        users.read(link)
+        _users.read(link)

@@ -20,8 +20,8 @@ import ztransport
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node
 from tests.support.waiting import until
 from ztransport import _errors
+from ztransport._cluster import base as membership
 from ztransport.certs import Authority
-from ztransport.cluster import _base as membership
 
 KEY = bytes(range(32))
 NEXT_KEY = bytes(range(1, 33))

@@ -10,9 +10,9 @@ import hypothesis
 import pytest
 from hypothesis import strategies as st
 
-from ztransport.cluster import _base as membership
-from ztransport.cluster._base import MemberEvents, Roster, changes, encoded
-from ztransport.cluster._views import Member
+from ztransport._cluster import base as membership
+from ztransport._cluster.base import MemberEvents, Roster, changes, encoded
+from ztransport._cluster.views import Member
 
 OWN = Member("own", "127.0.0.1:1", "alive", 1, 0, {})
 OTHER = Member("other", "127.0.0.1:2", "alive", 1, 0, {})

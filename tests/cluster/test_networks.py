@@ -10,7 +10,7 @@ from tests.support.balancer import balancer
 from tests.support.ipv6 import needs_ipv6
 from tests.support.members import join, member, names, open_node, warnings
 from tests.support.waiting import until
-from ztransport.cluster import _base
+from ztransport._cluster import base
 
 pytestmark = pytest.mark.slow
 
@@ -81,7 +81,7 @@ async def test_a_loopback_address_with_a_seed_elsewhere_is_reported_at_the_start
 async def test_a_seed_that_leads_back_is_reported_and_dialled_until_it_leads_on(
     caplog, monkeypatch
 ):
-    monkeypatch.setattr(_base, "ALONE_SECONDS", 3)
+    monkeypatch.setattr(base, "ALONE_SECONDS", 3)
     async with open_node("ada") as node, member("bob") as bob:
         target = node.address
         async with balancer(lambda: target) as seed, join(node, seed) as ada:

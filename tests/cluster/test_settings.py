@@ -11,7 +11,7 @@ import pytest
 
 import ztransport as zt
 from tests.support import tree
-from ztransport.cluster import native
+from ztransport._cluster.native import native
 
 BROKER = "ZEEBE_BROKER_CLUSTER_MEMBERSHIP_"
 

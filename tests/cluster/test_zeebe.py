@@ -16,8 +16,8 @@ from tests.interop.zeebe_members import CLUSTER as REAL_CLUSTER
 from tests.interop.zeebe_members import VICTIM
 from tests.support.backends import CLUSTER, Backend, every_backend, open_node
 from tests.support.zeebe_cluster import BOTH, QUICK, member, until
+from ztransport._cluster.broker_info import BrokerInfo
 from ztransport.certs import Authority
-from ztransport.cluster._broker_info import BrokerInfo
 
 PREAMBLE = sum(ord(unit) * 31**place for place, unit in enumerate(reversed(CLUSTER))) % 2**32
 BROKER = (

@@ -67,7 +67,7 @@ async def test_a_handlers_error_is_retry_safe_only_if_the_handler_created_or_for
 ):
     def work(message):
         name, origin = message.payload.decode().split()
-        error = created(name, "shop" if origin == "own" else "ztransport.cluster")
+        error = created(name, "shop" if origin == "own" else "ztransport._cluster.native")
         raise error.passed_on() if origin == "passed_on" else error
 
     async with serving(kind, work, gateway) as peer:
@@ -152,7 +152,7 @@ async def test_a_request_that_could_not_be_forwarded_to_a_closed_peer_is_retry_s
     assert error.retry_safe
 
 
-@pytest.mark.parametrize("module", ["shop", "ztransport.cluster"])
+@pytest.mark.parametrize("module", ["shop", "ztransport._cluster.native"])
 def test_pickling_an_error_preserves_its_retry_safety_when_raised_by_a_handler(module):
     for name in CLASSES:
         error = created(name, module)

@@ -25,7 +25,7 @@ from tests.support.balancer import balancer
 from tests.support.tls import config
 from tests.support.waiting import HANG_SECONDS, block_until, until
 from ztransport import certs
-from ztransport.cluster import open_cluster
+from ztransport._cluster.native import open_cluster
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 

@@ -14,7 +14,7 @@ import pytest
 
 import ztransport as zt
 from tests.support.edges import cluster, edge, in_thread
-from ztransport.edge import ANONYMOUS, Access, Call, Caller, Proceed, Rule, watched, zeebe
+from ztransport.edge import ANONYMOUS, Access, Call, Caller, Proceed, Rule, _watched, zeebe
 from ztransport.edge.authentication import Authentication
 
 WORKER = Caller("worker", "client", "token")
@@ -116,7 +116,7 @@ def test_a_resource_name_is_ignored_if_the_request_also_has_a_definition_key() -
 def test_a_changed_rules_file_is_reloaded_and_a_broken_one_keeps_the_old_rules(
     table: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(watched, "LOOK_SECONDS", -1.0)
+    monkeypatch.setattr(_watched, "LOOK_SECONDS", -1.0)
     rules, method = Access(table), f"{GATEWAY}/CancelProcessInstance"
     assert not rules.allows(WORKER, method)
 
@@ -128,7 +128,7 @@ def test_a_changed_rules_file_is_reloaded_and_a_broken_one_keeps_the_old_rules(
     assert rules.allows(WORKER, method)
     # A program that rewrites the rules file in place truncates it first. A recently modified file
     # may thus be incomplete, and the edge must not load it yet.
-    monkeypatch.setattr(watched, "WRITTEN_SECONDS", 60.0)
+    monkeypatch.setattr(_watched, "WRITTEN_SECONDS", 60.0)
     write("")
     assert rules.allows(WORKER, method)
     write("[[allow]", age=99)
@@ -145,12 +145,12 @@ def test_a_half_written_rules_file_is_not_loaded_after_an_earlier_sighup(
     table: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0.0, time=lambda: table.stat().st_mtime)
-    monkeypatch.setattr(watched, "time", clock)
+    monkeypatch.setattr(_watched, "time", clock)
     rules, method = Access(table), f"{GATEWAY}/PublishMessage"
     half = '[[allow]]\ncallers = "worker"\ncalls = "PublishMessage"\n'
     table.write_text(f'{half}tenants = "shop"\n')
     assert not rules.allows(WORKER, method, "paid", "shop")
-    watched.reload_all()
+    _watched.reload_all()
     assert rules.allows(WORKER, method, "paid", "shop")
     clock.monotonic = lambda: 60.0
     table.write_text(half)
@@ -163,7 +163,7 @@ def test_rules_from_a_pipe_stay_in_force_after_sighup() -> None:
         pipe.write(TABLE)
         pipe.close()
         rules = Access(f"/dev/fd/{reader}")
-        watched.reload_all()
+        _watched.reload_all()
     assert rules.allows(WORKER, f"{GATEWAY}/CompleteJob", "pay")
 
 
@@ -173,11 +173,11 @@ def test_rules_from_a_named_pipe_stay_in_force_until_a_file_replaces_it(tmp_path
     with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK)):
         path.write_text(TABLE)
         rules = Access(path)
-    watched.reload_all()
+    _watched.reload_all()
     assert rules.allows(WORKER, f"{GATEWAY}/CompleteJob", "pay")
     path.unlink()
     path.touch()
-    watched.reload_all()
+    _watched.reload_all()
     assert not rules.allows(WORKER, f"{GATEWAY}/CompleteJob", "pay")
 
 

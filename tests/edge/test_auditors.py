@@ -14,10 +14,11 @@ from tests.support.audit import call_of, connected_peer, folder, key, lines_of, 
 from tests.support.edges import in_thread
 from tests.support.upstreams import Upstream, edge, upstream
 from ztransport._ztransport import audit_fields
-from ztransport.edge import ANONYMOUS, Access, Rule, _refusals, zeebe
-from ztransport.edge.audit import TEXT_LENGTH_MAX, AuditLog
+from ztransport.edge import ANONYMOUS, Access, Rule, zeebe
+from ztransport.edge.audit import AuditLog, _refusals
+from ztransport.edge.audit._log import TEXT_LENGTH_MAX
+from ztransport.edge.audit._signed_log import LogChanged, verify
 from ztransport.edge.authentication import Authentication, Proxy
-from ztransport.edge.signed_log import LogChanged, verify
 from ztransport.grpc import Status
 
 __all__ = ["folder", "key", "upstream"]

@@ -30,8 +30,14 @@ from tests.support.edge_identities import (
 )
 from tests.support.tokens import encoded, forged, tokens
 from ztransport.certs import Authority, Leaf
-from ztransport.edge import provider
-from ztransport.edge.authentication import Authentication, Authenticator, Certificates, Proxy, Shown
+from ztransport.edge.authentication import (
+    Authentication,
+    Authenticator,
+    Certificates,
+    Proxy,
+    Shown,
+    _provider,
+)
 from ztransport.edge.tokens import Tokens
 
 __all__ = ["idp", "shared_idp"]
@@ -131,7 +137,7 @@ async def test_known_keys_keep_working_through_key_rotation_and_a_provider_outag
 
     The key may be new and valid, and Zeebe's job workers exit on UNAUTHENTICATED.
     """
-    monkeypatch.setattr(provider, "RETRY_SECONDS", math.inf)
+    monkeypatch.setattr(_provider, "RETRY_SECONDS", math.inf)
     idp.restart(signing_key("old"))
     old, later = f"Bearer {idp.token('worker')}", f"Bearer {idp.token('deployer')}"
     async with edge(Authentication([tokens(idp)])) as dial:
@@ -142,7 +148,7 @@ async def test_known_keys_keep_working_through_key_rotation_and_a_provider_outag
         # The edge has just fetched the provider's keys and may not refetch them yet. It cannot
         # verify a token of the new key, so it asks the client to retry.
         assert (await client.refusal(new))[0] == UNAVAILABLE
-        monkeypatch.setattr(provider, "RETRY_SECONDS", 0.0)
+        monkeypatch.setattr(_provider, "RETRY_SECONDS", 0.0)
         assert await client.caller(new) == "worker client token"
         idp.stop()
         assert await client.caller(later) == "deployer client token"
@@ -160,7 +166,7 @@ async def test_tokens_of_a_withdrawn_signing_key_are_refused(
     idp.restart(signing_key("stolen"))
     header = f"Bearer {idp.token()}"
     monkeypatch.setattr("ztransport.edge.tokens.KEYS_SECONDS", 0.0)
-    monkeypatch.setattr(provider, "KEYS_SECONDS", 0.0)
+    monkeypatch.setattr(_provider, "KEYS_SECONDS", 0.0)
     async with edge(Authentication([tokens(idp)])) as dial:
         client = dial()
         assert await client.caller(header) == "worker client token"
@@ -172,7 +178,7 @@ async def test_tokens_of_a_withdrawn_signing_key_are_refused(
 async def test_unknown_key_ids_do_not_flood_the_provider_with_fetches(
     idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(provider, "RETRY_SECONDS", math.inf)
+    monkeypatch.setattr(_provider, "RETRY_SECONDS", math.inf)
     idp.restart(signing_key("first"))
     authentication = tokens(idp)
     codes = []
@@ -199,7 +205,7 @@ async def test_unknown_key_ids_do_not_flood_the_provider_with_fetches(
 async def test_calls_waiting_for_a_silent_provider_time_out_and_can_be_cancelled(
     idp: IdentityProvider, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(provider, "FETCH_SECONDS", 0.3)
+    monkeypatch.setattr(_provider, "FETCH_SECONDS", 0.3)
     header = f"Bearer {idp.token()}".encode()
     silent = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = silent[0].socket.getsockname()[1]

@@ -11,7 +11,7 @@ from tests.support.upstreams import edge
 from tests.support.waiting import until
 from ztransport._group.balancer import Endpoint
 from ztransport.edge import Call, zeebe
-from ztransport.edge.upstream import _load
+from ztransport.edge._upstream.load import METHODS_MAX, StreamLoad
 
 PLACE, WATCH = "shop.Orders/Place", "shop.Orders/Watch"
 
@@ -152,20 +152,20 @@ async def test_a_retried_call_counts_at_the_upstream_that_processes_it():
 
 
 def test_waiting_calls_count_only_while_their_method_is_remembered_as_unary():
-    load, upstream, call = _load.StreamLoad(), Endpoint("a"), Call(PLACE, b"", {}, None)
+    load, upstream, call = StreamLoad(), Endpoint("a"), Call(PLACE, b"", {}, None)
     load.add(call)
     load.assign(call, upstream)
     for is_unary in (True, True, False, False, True):
         load.classify(PLACE, is_unary=is_unary)
         assert upstream.running == is_unary
-    for number in range(_load.METHODS_MAX):
+    for number in range(METHODS_MAX):
         assert upstream.running == 1
         load.classify(f"a.B/C{number}", is_unary=True)
     assert upstream.running == 0
 
 
 def test_a_retry_that_outlives_its_call_adds_no_load():
-    load, upstream, call = _load.StreamLoad(), Endpoint("a"), Call(PLACE, b"", {}, None)
+    load, upstream, call = StreamLoad(), Endpoint("a"), Call(PLACE, b"", {}, None)
     load.classify(PLACE, is_unary=True)
     load.add(call)
     load.remove(call)

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 import ztransport as zt
-from ztransport.edge.trust import client_context
+from ztransport.edge.authentication._trust import client_context
 
 PEM, DER = serialization.Encoding.PEM, serialization.Encoding.DER
 

@@ -12,7 +12,7 @@ from tests.support.edges import in_thread, jobs_of
 from tests.support.upstreams import edge, upstream
 from tests.support.waiting import until
 from ztransport.edge import Access, Caller, Rule, zeebe
-from ztransport.edge.known_jobs import KnownJobs
+from ztransport.edge.zeebe._known_jobs import KnownJobs
 
 __all__ = ["folder", "key", "upstream"]
 

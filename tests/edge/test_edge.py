@@ -18,7 +18,7 @@ from tests.support.edges import JobBroker, ZeebeClient, cluster, edge, failing, 
 from tests.support.waiting import until
 from ztransport.broker import open_broker
 from ztransport.edge import Call, Caller, Proceed, zeebe
-from ztransport.edge import jobs as jobs_of_edge
+from ztransport.edge._brokers import jobs as jobs_of_edge
 from ztransport.grpc import Status
 from ztransport.testing import crash
 

@@ -18,8 +18,8 @@ from tests.support.waiting import until
 from ztransport.cli._abbreviations import in_order
 from ztransport.cli._edge_callers import CALLERS, authentication_of
 from ztransport.cli._settings import Settings
-from ztransport.edge import Access, Caller, Rule, provider
-from ztransport.edge.authentication import Authentication, Certificates, Proxy, Shown
+from ztransport.edge import Access, Caller, Rule
+from ztransport.edge.authentication import Authentication, Certificates, Proxy, Shown, _provider
 from ztransport.edge.tokens import Tokens
 
 __all__ = ["folder", "jwks", "key", "upstream"]
@@ -27,8 +27,8 @@ __all__ = ["folder", "jwks", "key", "upstream"]
 
 @pytest.fixture
 def quick_timer(monkeypatch):
-    monkeypatch.setattr(provider, "TIMER_SECONDS", 0.01)
-    monkeypatch.setattr(provider, "FIRST_KEYS_SECONDS", 0.01)
+    monkeypatch.setattr(_provider, "TIMER_SECONDS", 0.01)
+    monkeypatch.setattr(_provider, "FIRST_KEYS_SECONDS", 0.01)
 
 
 @contextmanager
@@ -201,7 +201,7 @@ async def test_an_edge_is_unready_until_it_gets_its_first_keys_without_any_call(
 
 @pytest.mark.usefixtures("quick_timer")
 async def test_a_withdrawn_key_is_noticed_without_any_call(upstream, monkeypatch):
-    monkeypatch.setattr(provider, "KEYS_SECONDS", 0.0)
+    monkeypatch.setattr(_provider, "KEYS_SECONDS", 0.0)
     with key_server(200) as server:
         tokens = Tokens(OWN, "a", jwks_url=server.url)
         proven = await tokens.authenticate(Shown(bearer(OWN).encode(), None))

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from tests.support.edges import in_thread
 from tests.support.tls import LOOPBACK, config
 from tests.support.upstreams import edge, upstream
-from ztransport.edge import Access, Rule, front, zeebe
+from ztransport.edge import Access, Rule, _front, zeebe
 from ztransport.metrics import Collector
 
 __all__ = ["upstream"]
@@ -28,5 +28,5 @@ async def test_an_edge_with_an_expired_certificate_is_not_ready(upstream, author
     async with edge(upstream.address, tls=config(authority.issue(LOOPBACK))) as (running, _):
         assert running.is_healthy
         next_year = time.time() + 365 * 86_400
-        monkeypatch.setattr(front, "time", SimpleNamespace(time=lambda: next_year))
+        monkeypatch.setattr(_front, "time", SimpleNamespace(time=lambda: next_year))
         assert running._problems() == ["the server certificate has expired"]

@@ -12,7 +12,7 @@ from tests.support.edge_identities import basic
 from tests.support.edges import in_thread
 from tests.support.issuers import OWN, PARTNER, bearer, jwks
 from tests.support.upstreams import edge, upstream
-from ztransport.edge import ANONYMOUS, Access, Caller, Rule, watched
+from ztransport.edge import ANONYMOUS, Access, Caller, Rule, _watched
 from ztransport.edge._credentials import Logins
 from ztransport.edge.authentication import Authentication, Proven
 from ztransport.edge.passwords import Passwords
@@ -90,7 +90,7 @@ def test_a_narrowed_rule_is_logged_and_still_admits_anonymous_callers(caplog):
 def test_reloaded_rules_are_narrowed_or_refused_too(tmp_path, caplog):
     def load(fields):
         file.write_text(f'[[allow]]\ncalls = "*/*"\n{fields}')
-        watched.reload_all()
+        _watched.reload_all()
 
     file, origins = tmp_path / "rules", "file own partner"
     load('callers = "*"')

@@ -10,7 +10,7 @@ import pytest
 from tests.support.audit import folder, key, lines_of, opened
 from tests.support.edges import in_thread
 from tests.support.upstreams import edge, upstream
-from ztransport.edge import _own_token, watched
+from ztransport.edge import _own_token, _watched
 
 __all__ = ["folder", "key", "upstream"]
 
@@ -18,7 +18,7 @@ __all__ = ["folder", "key", "upstream"]
 @pytest.fixture(autouse=True)
 def no_delays(monkeypatch):
     for name in ("LOOK_SECONDS", "WRITTEN_SECONDS"):
-        monkeypatch.setattr(watched, name, 0.0)
+        monkeypatch.setattr(_watched, name, 0.0)
 
 
 def refuse(_, context):

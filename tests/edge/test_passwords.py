@@ -18,7 +18,7 @@ from tests.support.commands import ztransport
 from tests.support.edge_identities import METHOD, basic, edge
 from tests.support.ldap import DOMAIN, Slapd
 from tests.support.ldap import slapd as slapd
-from ztransport.edge import passwords, watched
+from ztransport.edge import _watched, passwords
 from ztransport.edge.authentication import Authentication, Shown
 from ztransport.edge.directory import Directory
 from ztransport.edge.passwords import Basic, Passwords
@@ -53,8 +53,8 @@ def credentials(name: str, password: str) -> Shown:
 async def test_changes_to_the_users_file_apply_while_the_edge_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watched, "LOOK_SECONDS", 0.0)
-    monkeypatch.setattr(watched, "WRITTEN_SECONDS", 0.0)
+    monkeypatch.setattr(_watched, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(_watched, "WRITTEN_SECONDS", 0.0)
     file = tmp_path / "users"
     assert users("set", file, "ada", typed="first: ä\n").returncode == 0
     assert users("set", file, "bob", typed="other\n").returncode == 0
@@ -104,8 +104,8 @@ async def test_a_check_that_lacks_memory_or_threads_does_not_make_a_password_wro
 async def test_a_broken_users_file_fails_startup_but_later_keeps_the_loaded_users(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(watched, "LOOK_SECONDS", 0.0)
-    monkeypatch.setattr(watched, "WRITTEN_SECONDS", 0.0)
+    monkeypatch.setattr(_watched, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(_watched, "WRITTEN_SECONDS", 0.0)
     file = tmp_path / "users"
     with pytest.raises(zt.ConfigurationError, match="No such file .* make it with"):
         Passwords(file)

@@ -15,8 +15,8 @@ from joserfc.jwk import ECKey, RSAKey
 import ztransport as zt
 from ztransport.cli._edge_callers import CALLERS, authentication_of
 from ztransport.cli._settings import Settings
-from ztransport.edge import Access, directory, provider, tokens
-from ztransport.edge.authentication import Shown
+from ztransport.edge import Access, directory, tokens
+from ztransport.edge.authentication import Shown, _provider
 from ztransport.edge.token_endpoint import issuer
 from ztransport.edge.tokens import Tokens
 from ztransport.grpc import Status
@@ -182,7 +182,7 @@ async def test_an_unexpected_token_type_error_names_the_option_that_allows_it(jw
 async def test_signing_keys_may_share_a_key_id_and_may_be_replaced_without_changing_the_id(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(provider, "RETRY_SECONDS", 0.0)
+    monkeypatch.setattr(_provider, "RETRY_SECONDS", 0.0)
     second, third = (ECKey.generate_key("P-256", {"kid": "one"}) for _ in range(2))
     accepting = Tokens(ISSUER, ("a", "b"), jwks_url=publish(tmp_path / "jwks", KEY, second))
     claims = {"aud": "b", "sub": "ada"}

@@ -18,9 +18,9 @@ from tests.support.commands import ztransport
 from tests.support.edge_identities import basic
 from tests.support.full_disk import full_disk
 from tests.support.tls import LOOPBACK, config
-from ztransport.edge import watched
-from ztransport.edge.attempts import Attempts
+from ztransport.edge import _watched
 from ztransport.edge.authentication import Authentication, Proxy, Shown
+from ztransport.edge.authentication._attempts import Attempts
 from ztransport.edge.passwords import Passwords
 from ztransport.edge.token_endpoint import Issuer, keys, open_token_endpoint, server
 from ztransport.edge.token_endpoint.http import address_of
@@ -38,7 +38,7 @@ FORM = GRANT | {"client_id": "worker", "client_secret": SECRET}
 @pytest.fixture(autouse=True)
 def no_delays(monkeypatch):
     for name in ("LOOK_SECONDS", "WRITTEN_SECONDS"):
-        monkeypatch.setattr(watched, name, 0.0)
+        monkeypatch.setattr(_watched, name, 0.0)
 
 
 @pytest.fixture

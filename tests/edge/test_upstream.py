@@ -20,7 +20,6 @@ from ztransport import certs
 from ztransport._group import health
 from ztransport.edge import Caller, open_upstream_edge, zeebe
 from ztransport.edge.authentication import Authentication, Proxy
-from ztransport.edge.upstream import _servers
 from ztransport_bench.host.tcp_relay import TcpRelay
 
 __all__ = ["upstream"]
@@ -290,7 +289,7 @@ async def fill(client, *servers, count):
 async def test_a_call_goes_to_a_busier_upstream_if_the_least_busy_one_is_full(
     upstream, monkeypatch
 ):
-    monkeypatch.setattr(_servers, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr("ztransport.edge._upstream.servers.CONNECTIONS_MAX", 1)
     with Upstream(max_concurrent_streams=1) as small:
         small.methods["Hang"] = upstream.methods["Hang"] = upstream.hang
         upstream.methods["Topology"] = upstream.hang

@@ -13,8 +13,9 @@ from tests.support.edges import failing, in_thread, jobs_of
 from tests.support.full_disk import full_disk
 from tests.support.upstreams import edge, upstream
 from tests.support.waiting import block_until, until
-from ztransport.edge import Access, Caller, Rule, known_jobs, revocation, watched, zeebe
+from ztransport.edge import Access, Caller, Rule, _revocation, _watched, zeebe
 from ztransport.edge.authentication import Authentication, Proven
+from ztransport.edge.zeebe import _known_jobs
 
 __all__ = ["folder", "key", "upstream"]
 
@@ -29,8 +30,8 @@ COMPLETE = zeebe.CompleteJobRequest
 @pytest.fixture(autouse=True)
 def no_delays(monkeypatch):
     for name in ("LOOK_SECONDS", "WRITTEN_SECONDS"):
-        monkeypatch.setattr(watched, name, 0.0)
-    monkeypatch.setattr(revocation, "CHECK_SECONDS", 0.01)
+        monkeypatch.setattr(_watched, name, 0.0)
+    monkeypatch.setattr(_revocation, "CHECK_SECONDS", 0.01)
 
 
 async def as_worker(call, proceed):
@@ -72,7 +73,7 @@ async def test_a_job_that_is_activated_again_before_its_failure_is_confirmed_sta
         next(stream)
         yield b""
 
-    monkeypatch.setattr(known_jobs, "ENDED_MAX", 0)
+    monkeypatch.setattr(_known_jobs, "ENDED_MAX", 0)
     upstream.methods["FailJob"] = fail
     may_fail = Rule(callers="worker", calls="FailJob", resources="pay")
     async with guarded(upstream, TYPED, may_fail) as (_, client):
@@ -227,7 +228,7 @@ async def test_token_expiry_lets_a_stream_resume_that_has_had_a_reply(upstream):
     async with edge(upstream.address, authentication=Authentication([Accepting()])) as (_, client):
         call = client.channel.unary_stream("/a.B/Watch")(b"")
         assert await in_thread(next, call) == b"first"
-        (guard,) = revocation._watched()
+        (guard,) = _revocation._watched()
         guard.until = trio.current_time()
         assert await in_thread(failing, call) == Code.UNAVAILABLE
 

@@ -7,8 +7,9 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from grpc_tools import protoc
 
 from tests.support.tools import built
-from ztransport.edge import Call, _replies, zeebe
-from ztransport.edge._zeebe_messages import _MESSAGES
+from ztransport.edge import Call, zeebe
+from ztransport.edge.zeebe import _replies
+from ztransport.edge.zeebe._messages import _MESSAGES
 
 NEWER = {"AssignProcessInstanceBusinessId", "UpdateJobPriority", "jobLeaseToken"}
 """Names from Zeebe 8.10's documentation that this ``gateway.proto`` does not have yet."""

@@ -16,7 +16,7 @@ import ztransport as zt
 from ztransport import cli
 from ztransport.edge import Call, Caller
 from ztransport.edge.audit import AuditLog
-from ztransport.edge.signed_log import SigningKey
+from ztransport.edge.audit._signed_log import SigningKey
 
 PAYMENTS = Caller("payments", "client", "token")
 

@@ -26,8 +26,8 @@ from tests.support.addresses import free_port
 from tests.support.tls import LOOPBACK, config
 from tests.support.tools import built
 from ztransport.certs import Authority, Leaf
+from ztransport.edge._calls import Call
 from ztransport.edge.authentication import Authentication
-from ztransport.edge.calls import Call
 
 START_SECONDS_MAX = 30
 AUDIENCE = "orders"

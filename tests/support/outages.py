@@ -22,9 +22,9 @@ from ztransport._group.health import status_of
 from ztransport._group.pool import Pool
 from ztransport._group.replica import Target
 from ztransport.edge import Call, Caller, zeebe
-from ztransport.edge.upstream._route import UpstreamRoute
-from ztransport.edge.upstream._servers import Upstreams
-from ztransport.edge.upstream._streams import StreamForwarder
+from ztransport.edge._upstream.route import UpstreamRoute
+from ztransport.edge._upstream.servers import Upstreams
+from ztransport.edge._upstream.streams import StreamForwarder
 from ztransport.grpc import Status
 
 METHOD = f"{zeebe.SERVICE}/CreateProcessInstance"
@@ -323,7 +323,7 @@ def _pool(loop, servers, patch):
     patch.setattr("ztransport._group.calls.random", random.Random(0))
     patch.setattr("ztransport._group.group.before_failing", loop.raise_if_cancelled)
     patch.setattr("ztransport._group.group.pause_if_due", loop.raise_if_cancelled)
-    patch.setattr("ztransport.edge.upstream._streams.seconds_left", lambda call: call.wait)
+    patch.setattr("ztransport.edge._upstream.streams.seconds_left", lambda call: call.wait)
     patch.setattr("ztransport._backends.base.running", lambda: loop)
     node = SimpleNamespace(
         **dict.fromkeys(["engine", "_log", "_node_token"]),

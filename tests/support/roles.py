@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import ztransport as zt
-from ztransport._broker.storage.holds import HoldTime
 from ztransport.broker import OFFSET, Broker, open_broker
 from ztransport.gateway import Gateway, open_gateway
 from ztransport.topics import Topics
+from ztransport.topics._holds import HoldTime
 
 CLUSTER = "tests"
 LOOPBACK = "127.0.0.1:0"

@@ -32,5 +32,5 @@ def pytest_runtest_call(item):
         for defaults in DEFAULTS:
             patch.setitem(defaults, "timeout", 2.0 * HANG_SECONDS)
         # A subscription whose start takes longer than this reports a gap.
-        patch.setattr("ztransport._broker.client.source._PROMPT_SECONDS", 2.0 * HANG_SECONDS)
+        patch.setattr("ztransport.pubsub._source._PROMPT_SECONDS", 2.0 * HANG_SECONDS)
         return (yield)

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 import ztransport as zt
 from ztransport._formats.spring import variable
+from ztransport._zeebe_settings import Role
 from ztransport.certs import Authority
-from ztransport.zeebe_settings import Role
 
 BROKER = "ZEEBE_BROKER_NETWORK_SECURITY_"
 GATEWAY = "ZEEBE_GATEWAY_CLUSTER_SECURITY_"

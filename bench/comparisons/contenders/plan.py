@@ -151,7 +151,10 @@ def earlier(cell: Cell, checkout: int) -> Cell:
 
 def predates(checkout: Path, work: str) -> bool:
     """Whether a `--before` checkout is too old for a workload."""
-    return work in works.WITH_PUBSUB and not (checkout / "python/ztransport/pubsub.py").exists()
+    return (
+        work in works.WITH_PUBSUB
+        and not (checkout / "python/ztransport/pubsub/_client.py").exists()
+    )
 
 
 def is_usual(cell: Cell) -> bool:

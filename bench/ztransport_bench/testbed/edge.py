@@ -42,7 +42,7 @@ def write(folder: Path, credentials: Credentials, upstream_authorization: str | 
     """Write an edge's audit key, rules, JWKS and any upstream token. Raises OSError."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from ztransport.edge.signed_log import SigningKey
+    from ztransport.edge.audit._signed_log import SigningKey
 
     SigningKey("edge", Ed25519PrivateKey.generate()).write(folder / "audit.key")
     (folder / "access.toml").write_text(RULES)

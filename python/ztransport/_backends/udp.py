@@ -7,7 +7,7 @@ import socket
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from ztransport import _fork
+from ztransport._backends import fork
 from ztransport._errors import ConfigurationError, ListenFailed
 from ztransport._formats import addresses
 
@@ -97,7 +97,7 @@ class Datagrams:
 def _bound(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     bound = socket.socket(family, socket.SOCK_DGRAM)
-    _fork.sockets.add(bound)
+    fork.sockets.add(bound)
     try:
         bound.setblocking(False)
         bound.bind((host, port))

@@ -12,14 +12,14 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import ConfigurationError
-from ztransport.security import Unstated
+from ztransport._security import Unstated
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from ztransport._security import TLSConfig
     from ztransport._ztransport import Material
     from ztransport.config import Accept
-    from ztransport.security import TLSConfig
 
 is_command: Final = ContextVar("is_command", default=False)
 """Whether a command opens the node, so that messages must name its options."""

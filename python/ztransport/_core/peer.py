@@ -9,7 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, ClassVar, Self, TypeAlias
 
-from ztransport import security
+from ztransport import _security
 from ztransport._backends import base as _loop
 from ztransport._buffers import CONTAINERS, listed
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
@@ -350,13 +350,13 @@ class Peer(PeerHandle):
         return self._local_address
 
     @property
-    def tls(self) -> security.TLSSession | None:
+    def tls(self) -> _security.TLSSession | None:
         """The negotiated TLS session; `None` in plaintext or before the first connection."""
         facts = self._tls()
-        return None if facts is None else security.session(facts)
+        return None if facts is None else _security.session(facts)
 
     @property
-    def identity(self) -> security.Identity | None:
+    def identity(self) -> _security.Identity | None:
         """The names in the peer's verified certificate; `None` if it presented none."""
         tls = self.tls
         return None if tls is None else tls.identity

@@ -24,8 +24,8 @@ from ztransport._core import expiry
 from ztransport._core.admission import Admission
 from ztransport._core.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Watcher, stamps, until
 from ztransport._errors import ConfigurationError
+from ztransport._security import TLSConfig, _FileOf
 from ztransport._ztransport import Material, NodeCore
-from ztransport.security import TLSConfig, _FileOf
 
 RETRY_INTERVAL_SECONDS: Final = 10.0
 """The interval at which a failed load is repeated, if it may succeed with the same files."""

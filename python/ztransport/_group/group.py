@@ -10,6 +10,8 @@ from types import TracebackType
 from typing import ClassVar, Final, Self, get_args
 
 from ztransport._backends import base as _loop
+from ztransport._cluster.base import Cluster
+from ztransport._cluster.views import Member
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
 from ztransport._core.peer import InSpan, Peer
@@ -26,8 +28,6 @@ from ztransport._group.sources import first_dials, source_of
 from ztransport._group.statistics import GroupPeerStatistics
 from ztransport._types import Metadata, Payload
 from ztransport._ztransport import Tally, Waiter
-from ztransport.cluster._base import Cluster
-from ztransport.cluster._views import Member
 from ztransport.config import (
     DRAIN_TIMEOUT_SECONDS,
     REQUEST_TIMEOUT_SECONDS,

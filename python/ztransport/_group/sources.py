@@ -10,17 +10,17 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from ztransport._backends import resolver
+from ztransport._cluster.base import Cluster
 from ztransport._errors import ConfigurationError
 from ztransport._formats.addresses import is_unix, parse
 from ztransport._group.replica import Target
-from ztransport.cluster._base import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from typing import TypeAlias
 
+    from ztransport._cluster.views import Member
     from ztransport._group.pool import Pool
-    from ztransport.cluster._views import Member
 
     Where: TypeAlias = Callable[[Member], object]
     Source: TypeAlias = "Addresses | Names | Members"

@@ -24,8 +24,8 @@ from ztransport.cli._workers import WORKERS, fork_workers
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Sequence
 
+    from ztransport._zeebe_settings import Role
     from ztransport.cli._settings import Setting
-    from ztransport.zeebe_settings import Role
 
 HELP: Final = """
 

@@ -7,7 +7,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ztransport.cli._service import Service
-from ztransport.edge import UpstreamEdge, watched
+from ztransport.edge import UpstreamEdge, _watched
 from ztransport.edge._own_token import OwnToken
 from ztransport.edge.audit import AuditLog
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     import ztransport as zt
     from ztransport.cli._output import LineCopy
-    from ztransport.edge.front import Front
+    from ztransport.edge._front import Front
     from ztransport.edge.token_endpoint.server import TokenEndpoint
 
 Sample: TypeAlias = tuple[str, tuple[str, ...], float]
@@ -91,7 +91,7 @@ class EdgeService(Service):
 
     async def reload(self) -> None:
         """Read rules, users, keys, tokens and certificates again, and fetch providers' keys."""
-        watched.reload_all()
+        _watched.reload_all()
         await super().reload()
         for provider in self._edge._providers:
             await provider.reload()
@@ -135,7 +135,7 @@ def _reload_samples(edge: Front) -> Iterator[Sample]:
     for provider in edge._providers:
         fetches.update({(provider.issuer, result): n for result, n in provider.fetches.items()})
     yield from (("key_fetches_total", labels, count) for labels, count in fetches.items())
-    for file in watched.files_of(edge._steps):
+    for file in _watched.files_of(edge._steps):
         yield "file_reload_failing", (str(file.path),), file.is_failing
         for result, count in file.reloads.items():
             yield "file_reloads_total", (str(file.path), result), count

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import ztransport as zt
+from ztransport._security import read_password
 from ztransport._ztransport import Material
 from ztransport.cli._settings import Setting, under
 from ztransport.cli._unused_tls import IDENTITIES
 from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PASSWORD, Kind
-from ztransport.security import read_password
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 import ztransport as zt
-from ztransport import config, security
+from ztransport import _security, config
 from ztransport.cli._settings import Setting, under
 from ztransport.cli._values import (
     BYTES,
@@ -59,7 +59,7 @@ TLS: Final = under(
     Setting("trust", FILE, "Trusted CAs: a file, chain or system.", ("chain",), many=True),
     Setting(
         "client_auth",
-        choice(*get_args(security.ClientAuth)),
+        choice(*get_args(_security.ClientAuth)),
         "Whether clients need a certificate.",
         "none",
     ),
@@ -85,7 +85,7 @@ TLS: Final = under(
         many=True,
         field="role_identities",
     ),
-    Setting("profile", choice(*get_args(security.Profile)), "Certificate policy.", "standard"),
+    Setting("profile", choice(*get_args(_security.Profile)), "Certificate policy.", "standard"),
     Setting("crl", FILE, "Certificate revocation list.", many=True, field="crl_paths"),
     Setting(
         "accept",
@@ -193,7 +193,7 @@ def _tls(settings: Settings, *, listens: bool) -> zt.TLSConfig | None:
     for one in TLS:
         if one.kind is PAIR:
             fields[one.field] = mapping(settings, one.name)
-        elif one.kind is FILE and security.is_pem(settings[one.name]):
+        elif one.kind is FILE and _security.is_pem(settings[one.name]):
             fields[one.name] = fields.pop(one.field)
     return zt.TLSConfig(**fields)
 

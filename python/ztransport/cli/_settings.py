@@ -19,9 +19,9 @@ from ztransport._checks import as_text
 from ztransport._errors import ConfigurationError, redacted
 from ztransport._formats.files import check_path, read_text, read_toml
 from ztransport._formats.quantities import toml_float
+from ztransport._security import is_pem
+from ztransport._zeebe_settings import FALSEHOODS
 from ztransport.cli import _values
-from ztransport.security import is_pem
-from ztransport.zeebe_settings import FALSEHOODS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -7,8 +7,8 @@ from fractions import Fraction
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ztransport._formats import addresses, quantities
+from ztransport._zeebe_settings import FALSEHOODS, TRUTHS
 from ztransport.config import COUNT_MAX
-from ztransport.zeebe_settings import FALSEHOODS, TRUTHS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

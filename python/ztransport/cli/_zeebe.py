@@ -6,13 +6,13 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import ConfigurationError
+from ztransport._zeebe_settings import ZeebeConfig
 from ztransport.cli._node import TLS
 from ztransport.cli._settings import SECTIONS
-from ztransport.zeebe_settings import ZeebeConfig
 
 if TYPE_CHECKING:
+    from ztransport._zeebe_settings import Role
     from ztransport.cli._settings import Settings
-    from ztransport.zeebe_settings import Role
 
 HELP: Final = """
 

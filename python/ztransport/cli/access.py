@@ -59,10 +59,11 @@ def check(
 ) -> None:
     """Show whether CALLER may make CALL, and by which rule. The exit code is 1 if not."""
     # Imported here, so that the other commands start without loading the edge.
-    from ztransport.edge import ANONYMOUS, Caller, Rule, _origins, calls, zeebe
+    from ztransport.edge import ANONYMOUS, Caller, Rule, _calls, zeebe
+    from ztransport.edge._access import origins
+    from ztransport.edge._access.grants import Table
+    from ztransport.edge._access.interceptor import ANYBODY, read
     from ztransport.edge._credentials import Logins
-    from ztransport.edge._grants import Table
-    from ztransport.edge.access import ANYBODY, read
 
     check_given("CALLER", caller)
     Rule(callers="*", calls=call)  # built only to raise an error for a misspelt call
@@ -76,13 +77,13 @@ def check(
     tenant = tenant or (zeebe.DEFAULT_TENANT if has_tenant else "")
     groups, roles, scopes = (frozenset(given or ()) for given in (group, role, scope))
     if source is not None:
-        check_choice("--source", source, get_args(calls.Source))
+        check_choice("--source", source, get_args(_calls.Source))
     source = source or ("token" if issuer else None)
     rules = read(file)
     # The edge's options are unknown here. It has at least the logins that are named.
     own = Logins(frozenset(filter(None, [source])), frozenset(filter(None, [issuer])))
-    logins = _origins.listed(rules).joined(own)
-    _origins.check(file, rules, logins, enforce=True)
+    logins = origins.listed(rules).joined(own)
+    origins.check(file, rules, logins, enforce=True)
     table = Table(rules, logins if source else Logins())
     physical_tenant = "" if physical_tenant == zeebe.DEFAULT_PHYSICAL_TENANT else physical_tenant
 
@@ -95,9 +96,9 @@ def check(
         patterns = table.rules[number - 1].patterns
         fields = "; ".join(f"{key} {', '.join(items)}" for key, items in patterns.items())
         typer.echo(printable(f"allowed by rule {number}: {fields}"))
-        if caller != ANYBODY and source != "file" and _origins.is_unlisted(rules[number - 1]):
+        if caller != ANYBODY and source != "file" and origins.is_unlisted(rules[number - 1]):
             typer.echo(_UNSURE, err=True)
         return
-    others = " or ".join(filter(first_rule, get_args(calls.Source)))
+    others = " or ".join(filter(first_rule, get_args(_calls.Source)))
     typer.echo("denied: no rule matches" + (f"; one does with --source {others}" if others else ""))
     raise typer.Exit(FAILED)

@@ -14,7 +14,7 @@ from ztransport._formats.files import check_path
 from ztransport.cli._terminal import printable
 
 if TYPE_CHECKING:
-    from ztransport.edge.signed_log import Summary
+    from ztransport.edge.audit._signed_log import Summary
 
 # The commands import cryptography themselves, so that all other commands run without it.
 
@@ -36,7 +36,7 @@ def audit_key(
     """
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from ztransport.edge.signed_log import SigningKey
+    from ztransport.edge.audit._signed_log import SigningKey
 
     check_path("FILE", file)
     if file.exists():
@@ -73,7 +73,7 @@ def audit_verify(
 
     The exit code is 2 if it is not. The logs in its subfolders, as of --workers, are verified too.
     """
-    from ztransport.edge.signed_log import VerifierKey, logs_in, verify
+    from ztransport.edge.audit._signed_log import VerifierKey, logs_in, verify
 
     verifier = VerifierKey.load(key) if os.path.lexists(key) else VerifierKey(key)
     folders = logs_in(log) or [log]

@@ -11,7 +11,8 @@ from ztransport.cli._server import BROKERS, SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import COUNT, NAME
 from ztransport.cli._workers import WORKERS
-from ztransport.gateway import RELAYS_MAX, WAITING_MAX, open_gateway
+from ztransport.gateway import open_gateway
+from ztransport.gateway._server import RELAYS_MAX, WAITING_MAX
 
 GATEWAY: Final = under(
     "Brokers",

@@ -14,11 +14,11 @@ from typing import Final, Literal
 import trio
 
 import ztransport as zt
+from ztransport._cluster.base import Cluster
+from ztransport._cluster.native import ClusterProtocol, Sealing, Transport
+from ztransport._cluster.views import _OBSERVER_PROPERTY, EventKind, Member
 from ztransport._formats import files as _files
 from ztransport.cli._terminal import printable
-from ztransport.cluster import ClusterProtocol, Sealing, Transport
-from ztransport.cluster._base import Cluster
-from ztransport.cluster._views import _OBSERVER_PROPERTY, EventKind, Member
 
 KEY_FILE_BYTES_MAX: Final = 4_096
 VALUE_CHARACTERS_MAX: Final = 32

@@ -13,9 +13,9 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import trio
 
 from ztransport._errors import ConfigurationError, Rejected
-from ztransport.edge.calls import Caller
+from ztransport._security import Identity
+from ztransport.edge._calls import Caller
 from ztransport.grpc import Status
-from ztransport.security import Identity
 
 REMEMBERED_MAX: Final = 8_192
 """Limit of the verified ``authorization`` headers that an authenticator caches."""

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     import ztransport as zt
     from ztransport._types import Metadata
-    from ztransport.edge.calls import Call
+    from ztransport.edge._calls import Call
 
 Choice = TypeVar("Choice")
 

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats.files import read_text
 from ztransport._formats.updates import warn_if_readable
-from ztransport.edge.watched import Watched
+from ztransport._security import read_password
+from ztransport.edge._watched import Watched
 from ztransport.grpc import Status
-from ztransport.security import read_password
 
 if TYPE_CHECKING:
-    from ztransport.edge.calls import Call, Proceed
+    from ztransport.edge._calls import Call, Proceed
 
 AUTHORIZATION: Final = "authorization"
 

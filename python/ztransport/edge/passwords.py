@@ -17,14 +17,14 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from ztransport import users
+from ztransport import _users
 from ztransport._backends.trio_threads import Threads
 from ztransport._errors import Rejected
 from ztransport._formats.files import check_path
-from ztransport.edge.attempts import Attempts
+from ztransport.edge._calls import Caller, Source
+from ztransport.edge._watched import Watched
 from ztransport.edge.authentication import Proven, Remembered, Shown, refused
-from ztransport.edge.calls import Caller, Source
-from ztransport.edge.watched import Watched
+from ztransport.edge.authentication._attempts import Attempts
 from ztransport.grpc import Status
 
 CHECKS_MAX: Final = 2
@@ -173,9 +173,9 @@ class Passwords(Basic):
             check_path("path", one)
         self._hash_seconds = 0.1
         self._is_hashing_decoy = False
-        self._hasher = users.hasher()
+        self._hasher = _users.hasher()
         self._paths = list(dict.fromkeys(map(Path, (path, *more))))
-        self._watched_files = [Watched(one, users._read_all) for one in self._paths]
+        self._watched_files = [Watched(one, _users._read_all) for one in self._paths]
         self._merge()
 
     async def check(self) -> None:

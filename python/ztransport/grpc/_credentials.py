@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ztransport._errors import ConfigurationError
-from ztransport.security import TLSConfig
+from ztransport._security import TLSConfig
 
 
 @dataclass(frozen=True, kw_only=True)

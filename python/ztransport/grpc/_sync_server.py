@@ -23,6 +23,7 @@ import grpc
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError, Error, Rejected, UsedAfterFork
+from ztransport._security import TLSConfig
 from ztransport._ztransport import Message, Notifier
 from ztransport.config import check_seconds
 from ztransport.grpc import _context, _interceptors
@@ -34,7 +35,6 @@ from ztransport.grpc._server import CLEANUP_SECONDS, Server
 from ztransport.grpc._services import copy_variables
 from ztransport.grpc._sync_context import SyncContext
 from ztransport.grpc._threads import Queued, SerialThread, check_pool
-from ztransport.security import TLSConfig
 
 NO_DEADLINE_SECONDS: Final = float(2**63)
 """The wall-clock deadline that ``grpc.server`` reports for a call without a deadline."""

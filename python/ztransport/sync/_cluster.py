@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TypeVar
 
-from ztransport import cluster as on_loop
-from ztransport.cluster import ClusterProtocol, Sealing, Transport
-from ztransport.cluster import _base as membership
-from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS
-from ztransport.cluster._views import ClusterStatistics, Member, MemberEvent, RotationProgress
+from ztransport._cluster import base as membership
+from ztransport._cluster import native as on_loop
+from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS
+from ztransport._cluster.native import ClusterProtocol, Sealing, Transport
+from ztransport._cluster.views import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.config import ClusterSettings
 from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._node import Node

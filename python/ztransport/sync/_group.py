@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import ztransport as awaited
+from ztransport._cluster.views import Member
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
 from ztransport._group.balancer import key_hash
@@ -16,7 +17,6 @@ from ztransport._group.sending import send_to_rest
 from ztransport._group.statistics import GroupPeerStatistics
 from ztransport._types import Metadata, Payload
 from ztransport._ztransport import Tally
-from ztransport.cluster._views import Member
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, GroupProtocol, check_seconds
 from ztransport.sync._cluster import Cluster
 from ztransport.sync._loop import BackgroundLoop, OwnTimeout, time_left

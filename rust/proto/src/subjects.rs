@@ -83,7 +83,7 @@ impl Outgoing {
 
     /// Whether the requests on a subject must arrive in order (W-19). Those are the broker's
     /// subjects, whose messages are queued as they arrive: `PLAIN` and `PREFIX` in Python's
-    /// `_broker/lanes/wire.py`.
+    /// `_broker/lane_wire.py`.
     #[must_use]
     pub(crate) fn is_ordered(&self, number: u16) -> bool {
         let subject = self.subjects.get(index_of(number));

@@ -6,18 +6,18 @@ use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::{CertifiedKey, SigningKey};
 
-use crate::certificate::Certificate;
-use crate::certificates;
 use crate::config::{CHAIN_CERTIFICATES_MAX, Options, Profile, Source};
 use crate::error::{Error, ErrorKind};
-use crate::private_key::PrivateKey;
-use crate::profile;
-use crate::purpose::Purpose;
-use crate::source::Content;
-use crate::store_entries;
-use crate::unreadable;
-use crate::unsupported;
-use crate::weakness;
+use crate::files::certificates;
+use crate::files::private_key::PrivateKey;
+use crate::files::source::Content;
+use crate::files::store_entries;
+use crate::policy::profile;
+use crate::x509::certificate::Certificate;
+use crate::x509::purpose::Purpose;
+use crate::x509::unreadable;
+use crate::x509::unsupported;
+use crate::x509::weakness;
 
 const CHAIN_OPTION: &str = "certificate_chain";
 const KEY_OPTION: &str = "private_key";

@@ -2,7 +2,7 @@
 
 use rustls::{CipherSuite, CommonState, NamedGroup};
 
-use crate::certificate::{Certificate, Name};
+use crate::x509::certificate::{Certificate, Name};
 
 /// The outcome of a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ from tests.stress.edge_upstream.costs import METHOD, OTHER, RULES, Contender
 from tests.stress.edge_upstream.stage import Stage, wait_for_port
 from tests.support.addresses import free_port
 from tests.support.checks import Checks
-from ztransport.edge.signed_log import VerifierKey, verify
+from ztransport.edge.audit._signed_log import VerifierKey, verify
 from ztransport_bench.proxies import envoy
 
 ROUNDS = 6

@@ -17,12 +17,12 @@ from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats.files import check_path
 from ztransport.config import check_seconds
+from ztransport.edge._calls import Caller
+from ztransport.edge._watched import Watched
 from ztransport.edge.authentication import Proven, Remembered, Shown, refused
-from ztransport.edge.calls import Caller
 from ztransport.edge.passwords import Passwords
 from ztransport.edge.token_endpoint import keys
 from ztransport.edge.tokens import EXPIRED, LEEWAY_SECONDS, WRONG_SIGNATURE, parse, signer
-from ztransport.edge.watched import Watched
 
 AUDIENCE: Final = "zeebe-api"
 

@@ -24,15 +24,15 @@ from ztransport._core import tls_reload
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats import addresses
 from ztransport._formats.files import as_text, parse_json
-from ztransport.edge import watched
-from ztransport.edge.attempts import Attempts
+from ztransport._security import TLSConfig
+from ztransport.edge import _watched
+from ztransport.edge._calls import Call, Caller, Interceptor, chained
 from ztransport.edge.authentication import Proven, Proxy, Shown, refused
-from ztransport.edge.calls import Call, Caller, Interceptor, chained
+from ztransport.edge.authentication._attempts import Attempts
 from ztransport.edge.token_endpoint import http
 from ztransport.edge.token_endpoint.http import Request, Response, failure
 from ztransport.edge.token_endpoint.issuer import Issuer
 from ztransport.grpc import Status
-from ztransport.security import TLSConfig
 
 OPERATION: Final = "IssueToken"
 """The ``operation`` of a token request in the audit log."""
@@ -305,7 +305,7 @@ async def open_token_endpoint(
         async with serving.tasks() as requests, serving.tasks() as tasks:
             if rotation is not None and rotation.files:
                 tasks.start_soon(rotation.keep_current, loader, None)
-            tasks.start_soon(watched.keep_current, watched.files_of([issuer]))
+            tasks.start_soon(_watched.keep_current, _watched.files_of([issuer]))
             tasks.start_soon(http.Server(endpoint.respond, rotation).accept, listener, requests)
             yield endpoint
             tasks.cancel_scope.cancel()

@@ -200,7 +200,7 @@ impl Call {
             }
             (Part::Message(message), Some(_)) => {
                 if self.reply.replace(message).is_some() {
-                    // `_REPLY_COUNT` in Python's `edge/upstream/_route.py` matches this text.
+                    // `_REPLY_COUNT` in Python's `edge/_upstream/route.py` matches this text.
                     let text = "the server sent several replies to a unary call: open a stream";
                     return Err(Fault::local(INTERNAL, text));
                 }
@@ -241,7 +241,7 @@ impl Call {
             (with.events).extend([Event::StreamEnd { id }, Event::StreamClosed { id }]);
             return Ok(());
         };
-        // `_REPLY_COUNT` in Python's `edge/upstream/_route.py` matches this text.
+        // `_REPLY_COUNT` in Python's `edge/_upstream/route.py` matches this text.
         let missing = || Fault::local(INTERNAL, "the server sent no reply to a unary call");
         let reply = self.reply.take().ok_or_else(missing)?;
         with.traffic.replies.add(reply.len());

@@ -1,0 +1,1 @@
+"""Authorization by an allow list."""

@@ -1,0 +1,1 @@
+"""An edge in front of brokers."""

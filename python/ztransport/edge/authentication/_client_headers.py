@@ -1,0 +1,65 @@
+"""Removes the headers in which a client could describe itself, so that only the edge does."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from ztransport.edge._calls import CALLER, CALLER_ORIGIN
+from ztransport.edge.authentication._proxy import FORWARDED_FOR
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from ztransport.edge._calls import Call
+
+_ORDINARY_MAX: Final = 1_024
+_NAME_LENGTH_MAX: Final = 128
+"""Limits of the cached header names, which clients choose."""
+
+_FROM_PROXY: Final = ("x-forwarded-host", "x-forwarded-proto", "x-forwarded-port")
+"""What only a trusted proxy knows: the address that the client has dialled."""
+
+
+def matcher(patterns: Iterable[str]) -> Callable[[str], object]:
+    """Return a test for header names. Like many servers, it ignores case and reads _ as -."""
+    return re.compile(re.sub(r"\\?[-_]", "[-_]", "|".join(patterns)), re.IGNORECASE).fullmatch
+
+
+_describes_client: Final = matcher(
+    (
+        *(CALLER, CALLER_ORIGIN, "x-identity"),
+        *("forwarded", "x-forwarded-.*", "x-real-ip"),
+        *("client-cert", "client-cert-chain", "x-client-cert"),
+    )
+)
+
+
+_ordinary: Final[set[str]] = set()
+"""Names that have passed `_describes_client`. Most calls have only these, and need no matching."""
+
+
+def drop_claims(call: Call) -> None:
+    """Remove a call's identity headers. ``x-forwarded-for`` gets the address that is known."""
+    if _ordinary.issuperset(call.metadata):
+        return
+    if len(_ordinary) >= _ORDINARY_MAX:
+        _ordinary.clear()
+    for name in [name for name in call.metadata if name not in _ordinary]:
+        if not _describes_client(name):
+            if len(name) <= _NAME_LENGTH_MAX:
+                _ordinary.add(name)
+        elif name == FORWARDED_FOR:
+            set_forwarded_for(call)
+        elif not (call._is_from_proxy and name in _FROM_PROXY):
+            del call.metadata[name]
+
+
+def set_forwarded_for(call: Call) -> None:
+    """Set ``x-forwarded-for`` to the address that a trusted proxy reports, or to the peer's."""
+    peer = call.peer.address or ""
+    host = "" if peer.startswith("unix:") else peer.rpartition(":")[0].strip("[]")
+    if address := call.details.get("client_address") or host:
+        call.metadata[FORWARDED_FOR] = str(address).encode()
+    else:
+        call.metadata.pop(FORWARDED_FOR, None)

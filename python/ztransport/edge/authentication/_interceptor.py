@@ -1,0 +1,392 @@
+"""The interceptor that identifies the caller, and the authenticator of certificates."""
+
+from __future__ import annotations
+
+import logging
+import math
+import re
+import time
+from collections import Counter
+from collections.abc import Awaitable, Iterable
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    NamedTuple,
+    Protocol,
+    cast,
+    get_args,
+    runtime_checkable,
+)
+from weakref import WeakKeyDictionary
+
+import trio
+
+import ztransport as zt
+from ztransport._errors import Rejected
+from ztransport.config import check_several
+from ztransport.edge import _watched
+from ztransport.edge._calls import ANONYMOUS, Call, Caller, Proceed, Proof, Source
+from ztransport.edge._credentials import (
+    ClientCertificate,
+    Logins,
+    NoKeys,
+    Proven,
+    Remembered,
+    Shown,
+    refused,
+    thumbprint_of,
+)
+from ztransport.edge._misconfiguration import needing
+from ztransport.edge._revocation import Guard
+from ztransport.edge.authentication._client_headers import matcher, set_forwarded_for
+from ztransport.edge.authentication._foreign_tokens import ForeignTokens
+from ztransport.edge.authentication._ignored_credentials import IgnoredCredentials
+from ztransport.edge.authentication._outages import Monitored
+from ztransport.edge.authentication._proxy import FORWARDED_FOR, Proxy
+from ztransport.grpc import Status
+
+if TYPE_CHECKING:
+    from ztransport.edge.authentication._provider import Provider
+
+__all__ = [
+    "FORWARDED_FOR",
+    "RECENT_MAX",
+    "Authentication",
+    "Authenticator",
+    "Certificates",
+    "ClientCertificate",
+    "Proven",
+    "Proxy",
+    "Remembered",
+    "Shown",
+    "refused",
+]
+
+RECENT_MAX: Final = 16
+"""Limit of the accepted ``authorization`` headers that are cached per connection."""
+
+_OWN_SOURCE: Final = "the program's own authenticator"
+
+_PROXY_EXPIRED: Final = "It is the proxy's own, so renew that, and let the proxy reconnect"
+
+_logger = logging.getLogger("ztransport.edge")
+
+
+@runtime_checkable
+class _HasUsers(Protocol):
+    """An authenticator with a list of users, whose names take precedence over LDAP users'."""
+
+    def has_user(self, name: str) -> bool: ...
+
+
+class Authenticator(Protocol):
+    """Verifies one kind of credentials."""
+
+    @property
+    def accepts(self) -> str:
+        """A description of the credentials that it accepts, for error messages."""
+
+    async def authenticate(self, shown: Shown) -> Proven | None:
+        """Return the caller, or None if this authenticator does not recognise the credentials.
+
+        Raises `Rejected`: ``UNAUTHENTICATED`` if they are permanently invalid, such as an expired
+        token, and ``UNAVAILABLE`` if it cannot be verified now.
+        """
+
+    async def check(self) -> None:
+        """Look for mistakes in the configuration before the first call.
+
+        Raises `ConfigurationError`. An unreachable service is logged as a warning.
+        """
+
+
+class Authentication:
+    """The interceptor that sets ``call.caller``.
+
+    It removes the header ``authorization`` and the headers of ``proxies`` from every call, so that
+    they are not forwarded. A client that sends ``authorization`` is authenticated by that header
+    alone, and its certificate does not name it. A header ``x-forwarded-for`` is replaced by the
+    client's address as the edge knows it.
+
+    A stream ends with ``UNAVAILABLE`` when the token that opened it expires. Clients then open it
+    again with a new token. It ends with ``UNAUTHENTICATED`` when its user is removed, its password
+    changed, its token's signing key withdrawn, or its client certificate has expired.
+    """
+
+    def __init__(
+        self, authenticators: Iterable[Authenticator], *, proxies: Iterable[Proxy] = ()
+    ) -> None:
+        check_several("authenticators", authenticators)
+        check_several("proxies", proxies)
+        self._authenticators = tuple(authenticators)
+        self._files = [one for one in self._authenticators if isinstance(one, _HasUsers)]
+        self._proxies = tuple(proxies)
+        self._proxy_headers = {header for proxy in self._proxies for header in proxy.headers}
+        addresses = {proxy.address_header for proxy in self._proxies} - {"", FORWARDED_FOR}
+        self._custom_headers = self._proxy_headers | addresses
+        self._is_like_custom = matcher(map(re.escape, self._custom_headers))
+        # Cache results per connection only if all authenticators are this package's own. A user's
+        # class may decide differently for the same header later, without signalling an expiry or
+        # revocation.
+        self._may_reuse = all("_is_reusable" in vars(type(one)) for one in self._authenticators)
+        self._connections: WeakKeyDictionary[zt.Peer, _Connection] = WeakKeyDictionary()
+        self._watched_files = _watched.files_of(self._authenticators)
+        found: list[Any] = [one for one in self._authenticators if _is_from("tokens", one)]
+        self._providers: list[Provider] = [one._provider for one in found]
+        counts = Counter(provider.issuer for provider in self._providers)
+        self._alternatives = [one for one in found if counts[one._provider.issuer] > 1]
+        """The `Tokens` that share their issuer with another, which may accept what one refuses."""
+        self._directories = [
+            cast("Monitored", one) for one in self._authenticators if _is_from("directory", one)
+        ]
+        self._foreign = ForeignTokens()
+        self._ignored = IgnoredCredentials(self._proxies)
+
+    @property
+    def problem(self) -> str:
+        """The reason why nobody can log in; empty once any provider or directory has answered."""
+        issuers = [one.issuer for one in self._providers if not one.has_had_keys]
+        urls = [one._outages.url for one in self._directories if not one._outages.has_answered]
+        if len(issuers) + len(urls) < len(self._authenticators) or self._has_naming_proxy():
+            return ""
+        reasons = [f"the directory {url} has not answered yet" for url in urls]
+        if issuers:
+            reasons.insert(0, f"there are no keys of {', '.join(dict.fromkeys(issuers))} yet")
+        return f"nobody can log in: {', and '.join(reasons)}" if reasons else ""
+
+    def _has_naming_proxy(self) -> bool:
+        return any(proxy.identity_header for proxy in self._proxies)
+
+    def _logins(self) -> Logins:
+        """Return the ways to log in. A program's own authenticators count as one more."""
+        named = (getattr(one, "source", None) for one in self._authenticators)
+        sources = {str(one) if one in get_args(Source) else _OWN_SOURCE for one in named}
+        sources |= {"proxy"} if self._has_naming_proxy() else set()
+        return Logins(frozenset(sources), frozenset(one.issuer for one in self._providers))
+
+    async def check(self) -> None:
+        """Check every authenticator; see `Authenticator.check`.
+
+        A provider that replies without keys is only a warning if there is another way to log in.
+        """
+        errors = []
+        for authenticator in self._authenticators:
+            try:
+                await authenticator.check()
+            except NoKeys as error:
+                errors.append(error)
+        if errors and self.problem and not self._directories:
+            raise errors[0]
+        for one in errors:
+            _logger.warning("%s. Its tokens are refused until it serves its keys", one)
+
+    async def __call__(self, call: Call, proceed: Proceed) -> bytes:
+        """Set the caller and continue the call, or raise `Rejected`."""
+        return await self._intercept(call, proceed)
+
+    def _intercept(self, call: Call, proceed: Proceed) -> Awaitable[bytes]:
+        if (connection := self._connections.get(call.peer)) is None:
+            connection = self._connections[call.peer] = self._connection(call.peer)
+        if self._proxies:
+            self._read_proxy_headers(call, connection)
+        if FORWARDED_FOR in call.metadata:
+            set_forwarded_for(call)
+        if (login := self._recent(call, connection)) is None:
+            return self._authenticate(call, connection, proceed)
+        shown, proven = login
+        call.caller = proven.caller
+        if call.stream is not None:
+            return self._guard(connection, shown, proven).run(call, proceed)
+        return proceed(call)
+
+    def _read_proxy_headers(self, call: Call, connection: _Connection) -> None:
+        """Record the address that a trusted proxy reports, and remove imitations of its headers."""
+        if (proxy := connection.proxy) is not None:
+            call._is_from_proxy = True
+            if reported := proxy._address(call.metadata):
+                call.details["client_address"] = reported
+                call.metadata[FORWARDED_FOR] = reported.encode()
+        for name in [*filter(self._is_like_custom, call.metadata)] if self._custom_headers else ():
+            if proxy is None and name in self._proxy_headers:
+                self._ignored.header(name, connection.host.strip("[]"))
+            if proxy is None or name not in (*proxy.headers, proxy.address_header):
+                del call.metadata[name]
+
+    async def _authenticate(self, call: Call, connection: _Connection, proceed: Proceed) -> bytes:
+        shown, proven = self._read(call, connection)
+        try:
+            _check_expiry(connection, shown)
+            proven = proven or await self._prove(shown)
+        except Rejected:
+            call.caller = Caller("", "anonymous", _attempted(shown))
+            call.details["login"] = "FAILED"
+            if shown.claimed:
+                call.details["claimed"] = shown.claimed
+            raise
+        call.caller = proven.caller
+        if self._may_reuse and not (connection.proxy and connection.proxy.headers):
+            if len(connection.recent) >= RECENT_MAX:
+                connection.recent.clear()
+            connection.recent[shown.authorization] = shown, proven
+        if call.stream is not None:
+            return await self._guard(connection, shown, proven).run(call, proceed)
+        return await proceed(call)
+
+    def _recent(self, call: Call, connection: _Connection) -> tuple[Shown, Proven] | None:
+        """Return the cached login if this connection has sent these credentials before.
+
+        The result is `None` if they have expired or were revoked. This is the fast path of nearly
+        all calls: it neither hashes the header nor calls an authenticator.
+        """
+        metadata = call.metadata
+        if (login := connection.recent.get(metadata.get("authorization", b""))) is None:
+            return None
+        proven, now, certificate = login[1], trio.current_time(), connection.certificate
+        if now >= proven.until or now >= proven.renew_at or proven.is_revoked():
+            return None
+        if certificate is not None and certificate.not_after < time.time():
+            return None
+        if self._files and self._is_shadowed(proven.caller):
+            return None
+        metadata.pop("authorization", None)
+        for name in self._proxy_headers:
+            metadata.pop(name, None)
+        return login
+
+    def _guard(self, connection: _Connection, shown: Shown, proven: Proven) -> Guard:
+        def check() -> None:
+            _check_expiry(connection, shown)
+            if proven.is_revoked() or self._is_shadowed(proven.caller):
+                raise refused("the credentials of this stream were revoked: log in again")
+
+        async def renew() -> float:
+            renewed = await self._prove(shown)
+            if not renewed.caller.groups >= proven.caller.groups:
+                raise Rejected(Status.UNAVAILABLE, "the caller has left a group: call again")
+            return renewed.renew_at
+
+        return Guard(check, renew, proven.renew_at, proven.until)
+
+    def _is_shadowed(self, caller: Caller) -> bool:
+        """Whether the caller is an LDAP user with the name of a user in a users file."""
+        is_foreign = caller.source == "directory"
+        return is_foreign and any(file.has_user(caller.name) for file in self._files)
+
+    async def _prove(self, shown: Shown) -> Proven:
+        refusals = []
+        for authenticator in self._authenticators:
+            try:
+                proven = await authenticator.authenticate(shown)
+            except Rejected as error:
+                is_throttled = error.code == Status.RESOURCE_EXHAUSTED
+                if not is_throttled and authenticator not in self._alternatives:
+                    raise
+                refusals.append(error)  # a later authenticator may accept it
+                continue
+            if proven is not None and not self._is_shadowed(proven.caller):
+                return proven
+        if refusals:
+            raise _combined(refusals)
+        if shown.authorization:
+            accepted = ", ".join(one.accepts for one in self._authenticators) or "none"
+            issuer = self._foreign.explain(shown.authorization, accepted)
+            raise refused(
+                "the credentials in the authorization header are invalid, or of a kind that is not "
+                f"accepted{issuer}; accepted here: {accepted}"
+            )
+        if shown.certificate and any(isinstance(one, Certificates) for one in self._authenticators):
+            self._ignored.certificate(shown.certificate.thumbprint, shown.host)
+        return _NOBODY
+
+    def _read(self, call: Call, connection: _Connection) -> tuple[Shown, Proven | None]:
+        """Remove the credentials from a call's metadata, and return them.
+
+        The second result is the caller that a trusted proxy has already identified, if any.
+        """
+        authorization = call.metadata.pop("authorization", b"")
+        forwarded = {name: call.metadata.pop(name, b"") for name in self._proxy_headers}
+        shown = Shown(authorization, connection.certificate, connection.turn, connection.host)
+        if (proxy := connection.proxy) is None:
+            return shown, None
+        proxy._refuse_repeats(call)
+        # Behind a proxy, the connection's certificate identifies the proxy itself, so use the
+        # client certificate that it forwards.
+        shown.certificate = proxy.certificate(forwarded)
+        if address := call.details.get("client_address"):
+            # The clients of a proxy must share neither its limit of guesses nor its queue.
+            shown.host, shown.turn = str(address), trio.Lock()
+        return shown, proxy.caller(forwarded)
+
+    def _connection(self, peer: zt.Peer) -> _Connection:
+        tls = peer.tls
+        certificate = None
+        if tls is not None and tls.identity is not None and tls.certificate is not None:
+            end = tls.certificate_not_after.timestamp() if tls.certificate_not_after else math.inf
+            certificate = ClientCertificate(tls.identity, thumbprint_of(tls.certificate), end)
+        proxies = (one for one in self._proxies if one.is_at(peer.address or "", certificate))
+        host = (peer.address or "").rpartition(":")[0]
+        return _Connection(certificate, next(proxies, None), trio.Lock(), host, {})
+
+
+def _check_expiry(connection: _Connection, shown: Shown) -> None:
+    """Refuse expired certificates: TLS checks dates only once, in the handshake."""
+    for certificate in (connection.certificate, shown.certificate):
+        if certificate is not None and certificate.not_after < int(time.time()):
+            error = refused("the client certificate has expired: connect again with a new one")
+            is_proxys = connection.proxy is not None and certificate is connection.certificate
+            raise needing(_PROXY_EXPIRED, error) if is_proxys else error
+
+
+def _is_from(module: str, authenticator: Authenticator) -> bool:
+    # Not `isinstance`: importing `Tokens` or `Directory` would slow the start of edges without one.
+    return any(one.__module__ == f"ztransport.edge.{module}" for one in type(authenticator).__mro__)
+
+
+def _combined(refusals: list[Rejected]) -> zt.Error:
+    """Return one error for several: a temporary one if there is any, since a retry may succeed."""
+    temporary = (one for one in refusals if one.code != Status.UNAUTHENTICATED)
+    joined = refused("; or ".join(dict.fromkeys(one.text for one in refusals)))
+    remedy = next(filter(None, (one._operator_remedy for one in refusals)), "")
+    return next(temporary, needing(remedy, joined))
+
+
+def _attempted(shown: Shown) -> Proof:
+    schemes: dict[bytes, Proof] = {b"basic": "password", b"bearer": "token", b"": "certificate"}
+    return schemes.get(shown.authorization.partition(b" ")[0].lower(), "none")
+
+
+_NOBODY: Final = Proven(ANONYMOUS)
+
+
+class _Connection(NamedTuple):
+    """The authentication state of one client connection."""
+
+    certificate: ClientCertificate | None
+    proxy: Proxy | None
+    turn: trio.Lock
+    host: str
+    recent: dict[bytes, tuple[Shown, Proven]]
+    """Recent logins, by the value of their ``authorization`` header."""
+
+
+class Certificates:
+    """Names a caller after its client certificate.
+
+    The name is the certificate's first URI (a SPIFFE id, for example), or its first DNS name if it
+    has no URI. The listener must ask for certificates: ``TLSConfig(client_auth="optional")``.
+    """
+
+    accepts = "client certificates without an authorization header"
+    source = "certificate"
+    _is_reusable = True
+
+    async def authenticate(self, shown: Shown) -> Proven | None:
+        """Return the caller that the certificate names."""
+        if shown.authorization or shown.certificate is None:
+            return None
+        names = shown.certificate.identity.uri or shown.certificate.identity.dns
+        return Proven(Caller(names[0], "client", "certificate", "certificate")) if names else None
+
+    async def check(self) -> None:
+        """Do nothing: this authenticator has no settings that could be wrong."""

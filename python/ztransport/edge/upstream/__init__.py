@@ -1,5 +1,0 @@
-"""An edge in front of gRPC servers, such as Zeebe's gateways."""
-
-from ztransport.edge.upstream.role import UpstreamEdge, open_upstream_edge
-
-__all__ = ["UpstreamEdge", "open_upstream_edge"]

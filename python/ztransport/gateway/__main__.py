@@ -1,0 +1,5 @@
+"""``python -m ztransport.gateway``."""
+
+from ztransport.gateway import main
+
+main()
