@@ -1,7 +1,4 @@
-"""Times gossip's codec from Python, on a ping: the usual datagram of an idle member.
-
-`seal` and `open` derive the sender's key on every call, whereas a member keeps the derived keys.
-"""
+"""Times gossip's codec from Python, on a ping: the usual datagram of an idle member."""
 
 from __future__ import annotations
 
