@@ -13,12 +13,17 @@ spec:
   isCA: true
   commonName: my-ca
   secretName: my-ca
-  duration: 43800h # five years
-  renewBefore: 8760h # one year: longer than a service's certificate lasts
+  # Five years. With the default of 90 days, cert-manager refuses the renewBefore below.
+  duration: 43800h
+  # One year: longer than a service's certificate lasts, 90 days by default. Otherwise an old
+  # copy of the CA expires while it is still in use.
+  renewBefore: 8760h
   privateKey:
     algorithm: ECDSA
     size: 256
-    rotationPolicy: Never # so that the old and the new ca.crt verify the same certificates
+    # Since cert-manager 1.18, a renewal otherwise changes the key, and services with different
+    # copies of ca.crt refuse each other with UntrustedIssuer.
+    rotationPolicy: Never
   issuerRef:
     name: self-signed
 ---

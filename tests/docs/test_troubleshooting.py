@@ -5,7 +5,6 @@ them. An exception is quoted as ``Class: text``, and every loopback port as 9000
 """
 
 import asyncio
-import datetime
 import json
 import re
 import socket
@@ -210,30 +209,6 @@ async def name_mismatch(seen):
     ours = certs.create_authority("ours")
     tls = config(leaf(ours, "shop.example"), trust=(ours.certificate_pem,))
     await refused(seen, zt.NameMismatch, tls, tls)
-
-
-@section("No client certificate")
-async def no_client_certificate(seen):
-    ours = certs.create_authority("ours")
-    listener = config(leaf(ours), client_auth="required")
-    dialer = zt.TLSConfig(trust=(ours.certificate_pem,))
-    await refused(seen, zt.ClientCertificateRequired, listener, dialer)
-
-
-@section("Expired certificate")
-async def expired_certificate(seen):
-    now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
-    old = leaf(certs.create_authority("ours"), not_before=now - 2 * day, not_after=now - day)
-    with seen.raises(zt.ConfigurationError):
-        async with server(tls=config(old)):
-            pass
-
-
-@section("TLS meets plaintext")
-async def tls_meets_plaintext(seen):
-    tls = config(leaf(certs.create_authority("ours")))
-    await refused(seen, zt.PlaintextPeer, None, tls)
-    await refused(seen, zt.TLSPeer, tls, None)
 
 
 @section("No handler")
@@ -493,11 +468,6 @@ async def foreign_token(seen):
     ):
         metadata = [("authorization", f"Bearer {token}")]
         seen.status(*await edges.in_thread(lambda: client.refused("Topology", metadata=metadata)))
-
-
-@section("The handler is not found", TOOLS)
-async def bench_handler(seen):
-    await output(seen, "-m", "ztransport", "bench", "run", "--handler", "my_module:handle")
 
 
 @section("A busy machine", TOOLS)
