@@ -16,7 +16,8 @@ import math
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
-from ztransport.topics._places import Places, Subscription
+from ztransport.topics._places import Places
+from ztransport.topics._subscription import Subscription
 
 IMPATIENCE_SECONDS: Final = 600.0
 """How long a partition holds for no undeclared subscriber after a hold in vain."""

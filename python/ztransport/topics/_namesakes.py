@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from ztransport._broker.wire import Block
-    from ztransport.topics._places import Subscription
+    from ztransport.topics._subscription import Subscription
 
 
 class Namesakes:

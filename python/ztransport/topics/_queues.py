@@ -28,7 +28,8 @@ from ztransport.topics._history import History
 from ztransport.topics._holds import Holds, HoldTime
 from ztransport.topics._losses import Losses
 from ztransport.topics._memory import MESSAGE_OVERHEAD
-from ztransport.topics._places import Places, Subscription
+from ztransport.topics._places import Places
+from ztransport.topics._subscription import Subscription
 from ztransport.topics._timers import Timers
 
 __all__ = ["Partition", "Subscription", "Topics", "partition_of"]
