@@ -1,8 +1,7 @@
 """The public types. Each loads when it is first named, since measured processes need none."""
 
 import importlib
-import typing
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure as Figure
@@ -26,14 +25,3 @@ else:
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(importlib.import_module(f"ztransport_bench.{_MODULES[name]}"), name)
-
-
-_Class = TypeVar("_Class", bound=type)
-
-
-def public(cls: _Class) -> _Class:
-    """Make a class report the package as its module, so that its pickles survive a file's move."""
-    # Annotations are looked up in `__module__`, so resolve them while that is still the file.
-    cls.__annotations__ = typing.get_type_hints(cls)
-    cls.__module__ = "ztransport_bench"
-    return cls

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from ztransport_bench._lazy import public
+from ztransport_bench._public import public
 from ztransport_bench.record import Run, histograms
 from ztransport_bench.record.window import Window
 from ztransport_bench.result import Result, evaluate

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ztransport_bench._lazy import public
+from ztransport_bench._public import public
 
 # The state of a result. `OVERLOADED` is also a cause.
 CARRIED = "carried"

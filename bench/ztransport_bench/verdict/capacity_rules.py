@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ztransport_bench._lazy import public
+from ztransport_bench._public import public
 from ztransport_bench.stats import intervals, staircase_steps, terms
 from ztransport_bench.stats.sweep import Sweep
 from ztransport_bench.stats.terms import Reason

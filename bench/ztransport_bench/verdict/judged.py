@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
-from ztransport_bench._lazy import public
+from ztransport_bench._public import public
 from ztransport_bench.stats.sweep import Sweep
 from ztransport_bench.stats.terms import Reason
 from ztransport_bench.verdict.capacity_rules import Capacity
