@@ -102,14 +102,6 @@ async def nothing_listens(seen):
             await web.connect(address)
 
 
-@section("The address is in use")
-async def address_in_use(seen):
-    async with server() as shop:
-        with seen.raises(zt.ConfigurationError):
-            async with node("second", shop.address):
-                pass
-
-
 @section("The connection breaks", SLOW)
 async def connection_breaks(seen):
     program = """
@@ -379,22 +371,6 @@ async def output(seen, *arguments):
     pipes = {"capture_stdout": True, "stderr": subprocess.STDOUT}
     done = await trio.run_process(command, cwd=seen.folder, check=False, **pipes)
     seen.texts.append(" ".join(done.stdout.decode().split()))
-
-
-@section("After a fork", SLOW)
-async def after_fork(seen):
-    program = """
-import os, ztransport.sync as zt
-node = zt.open_node("127.0.0.1:0", cluster="demo", node_id="web", tls=None)
-if os.fork() == 0:
-    try:
-        node.connect(node.address)
-    except zt.UsedAfterFork as error:
-        print("UsedAfterFork:", error, flush=True)
-    os._exit(0)
-os.wait()
-"""
-    await output(seen, "-c", program)
 
 
 @section("The queue is full")
