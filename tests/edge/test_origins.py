@@ -110,8 +110,30 @@ class ApiKeys:
         return Proven(Caller("deployer", "client", "token")) if is_known else None
 
 
+def wrapped(step):
+    return lambda call, proceed: step(call, proceed)
+
+
+def asking(access):
+    async def interceptor(call, proceed):
+        access.require(call.caller, call.method, call.resource)
+        return await proceed(call)
+
+    return interceptor
+
+
+@pytest.mark.parametrize(
+    "chain",
+    [
+        lambda logins, access: {"authentication": logins, "access": access},
+        lambda logins, access: {"authentication": logins, "access": wrapped(access)},
+        lambda logins, access: {"authentication": wrapped(logins), "access": access},
+        lambda logins, access: {"authentication": logins, "access": asking(access)},
+    ],
+    ids=["plain", "wrapped rules", "wrapped logins", "asked rules"],
+)
 async def test_only_the_local_name_has_the_rights_and_upstreams_get_each_origin(
-    upstream, jwks, tmp_path
+    chain, upstream, jwks, tmp_path
 ):
     (users := tmp_path / "users").touch(0o600)
     users.write_text(f"deployer:{PasswordHasher(1, 8, 1).hash('secret')}\n")
@@ -121,7 +143,7 @@ async def test_only_the_local_name_has_the_rights_and_upstreams_get_each_origin(
         [("authorization", one), ("caller-origin", "file")]
         for one in (basic("deployer", "secret"), bearer(OWN), "Key 7")
     )
-    async with edge(upstream.address, authentication=logins, access=Access(rules)) as (_, client):
+    async with edge(upstream.address, **chain(logins, Access(rules))) as (_, client):
         await in_thread(lambda: client.ask("DeployResource", metadata=local))
         for other in others:
             await in_thread(lambda sent=other: client.refused("DeployResource", metadata=sent))

@@ -154,15 +154,16 @@ It may refuse instead, by raising `Rejected` with a `ztransport.grpc.Status`.
 
 def chained(interceptors: Iterable[Interceptor], last: Proceed) -> Proceed:
     """Return a function that runs the interceptors in their order, and then ``last``."""
-    for interceptor in reversed(list(interceptors)):
-        last = _before(interceptor, last)
+    steps = list(interceptors)
+    # A chain of this package's own interceptors is called through `_intercept`. A bound method is
+    # faster than a callable object, and those that rarely wait need no coroutine there. A program's
+    # interceptor may override `__call__`, or hide an `Access` that needs `Authentication.__call__`.
+    if all(str(getattr(one, "__module__", "")).startswith("ztransport.edge") for one in steps):
+        steps = [getattr(one, "_intercept", one) for one in steps]
+    for step in reversed(steps):
+        last = _before(step, last)
     return last
 
 
-def _before(interceptor: Interceptor, proceed: Proceed) -> Proceed:
-    # This package's interceptors are called through `_intercept`. A bound method is faster to call
-    # than a callable object, and those that rarely wait need no coroutine of their own there.
-    # Subclasses are called as usual, because they may override `__call__`.
-    is_own = type(interceptor).__module__.startswith("ztransport.edge.")
-    step: Interceptor = getattr(interceptor, "_intercept", interceptor) if is_own else interceptor
+def _before(step: Interceptor, proceed: Proceed) -> Proceed:
     return lambda call: step(call, proceed)

@@ -7,6 +7,7 @@ import hashlib
 import math
 from collections import OrderedDict
 from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -88,6 +89,13 @@ class Logins(NamedTuple):
         tokens = (f"tokens of {issuer}" for issuer in self.issuers)
         sources = self.sources - {"token"} if self.issuers else self.sources
         return ", ".join(sorted([*sources, *tokens])) or "none"
+
+
+LOGINS: Final = ContextVar("logins", default=Logins())  # noqa: B039 - immutable
+"""The logins of the running call's edge, if that has interceptors of a program.
+
+From it, an `Access` learns them even inside such an interceptor, where the edge cannot see it.
+"""
 
 
 def thumbprint_of(der: bytes) -> str:

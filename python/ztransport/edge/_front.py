@@ -94,7 +94,7 @@ class Front(ABC):
         self._directories = [directory for step in found for directory in step._directories]
         for step, table in itertools.product(found, self._tables):
             is_complete = len(found) == 1 and type(step) is Authentication and step._may_reuse
-            table._expect_logins(step._logins(), is_complete=is_complete)
+            table._expect_logins(step._logins, is_complete=is_complete)
         self._proceed = chained(interceptors, self._forward_allowed)
         self._add_handlers()
         for method in (zeebe.ACTIVATE, zeebe.STREAM):

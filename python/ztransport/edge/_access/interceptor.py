@@ -36,7 +36,7 @@ from ztransport.edge._access.rules import (
     warn_of_missing_logins,
 )
 from ztransport.edge._calls import Call, Caller, Proceed
-from ztransport.edge._credentials import Logins
+from ztransport.edge._credentials import LOGINS, Logins
 from ztransport.edge._revocation import Guard
 from ztransport.edge._watched import Watched
 from ztransport.grpc import Status
@@ -66,7 +66,7 @@ class Access:
         self._enforce = enforce
         self._file: Watched[tuple[Rule, ...]] | None = None
         self._place: object = "Access"
-        self._logins = Logins()
+        self._logins = self._last_met = Logins()
         self._checks: dict[str, _Check] = {}
         """The checks that depend on the edge, which each new version of the rules gets too."""
         if isinstance(rules, str | os.PathLike):
@@ -180,7 +180,17 @@ class Access:
             return None
         return self._current().tenants(call.caller, call.method, resource, call.physical_tenant)
 
+    def _meet(self, logins: Logins) -> None:
+        """Narrow the rules to the running call's edge, if that could not announce itself."""
+        self._last_met = logins
+        if (joined := logins.joined(self._logins)) != self._logins:
+            self._logins, self._table = joined, Table(self._table.rules, joined)
+            # The edge is running, so an ambiguous rule cannot stop its start. It matches nobody.
+            self._add_check("origins", partial(origins.check, logins=joined, enforce=False))
+
     def _current(self) -> Table:
+        if (logins := LOGINS.get()) != self._last_met:
+            self._meet(logins)
         if self._file is not None:
             self._file.look()
             if self._file.content is not self._table.rules:

@@ -28,6 +28,7 @@ from ztransport.config import check_several
 from ztransport.edge import _watched
 from ztransport.edge._calls import ANONYMOUS, Call, Caller, Proceed, Proof, Source
 from ztransport.edge._credentials import (
+    LOGINS,
     ClientCertificate,
     Logins,
     NoKeys,
@@ -142,6 +143,7 @@ class Authentication:
         ]
         self._foreign = ForeignTokens()
         self._ignored = IgnoredCredentials(self._proxies)
+        self._logins = self._find_logins()
 
     @property
     def problem(self) -> str:
@@ -158,7 +160,7 @@ class Authentication:
     def _has_naming_proxy(self) -> bool:
         return any(proxy.identity_header for proxy in self._proxies)
 
-    def _logins(self) -> Logins:
+    def _find_logins(self) -> Logins:
         """Return the ways to log in. A program's own authenticators count as one more."""
         named = (getattr(one, "source", None) for one in self._authenticators)
         sources = {str(one) if one in get_args(Source) else _OWN_SOURCE for one in named}
@@ -183,7 +185,11 @@ class Authentication:
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Set the caller and continue the call, or raise `Rejected`."""
-        return await self._intercept(call, proceed)
+        token = LOGINS.set(LOGINS.get().joined(self._logins))
+        try:
+            return await self._intercept(call, proceed)
+        finally:
+            LOGINS.reset(token)  # A task whose context has changed is costly to reuse.
 
     def _intercept(self, call: Call, proceed: Proceed) -> Awaitable[bytes]:
         if (connection := self._connections.get(call.peer)) is None:
