@@ -35,19 +35,15 @@ _KEY_MATERIAL: Final = re.compile(
 )
 
 
-_LIBRARY: Final = re.compile(r"ztransport(?!\.(broker|gateway|edge)\b)(\.|$)")
-"""Matches the modules whose errors count as the library's, not as a handler's own.
-
-Broker, gateway and edge are excluded, because they are handlers themselves.
-"""
-
-
 def _is_created_by_application() -> bool:
-    """Whether the code that is calling an error's constructor is outside the library."""
+    """Whether the code that is calling an error's constructor is outside the library.
+
+    The library's own handlers, such as the broker's, mark their refusals with `Error.passed_on`.
+    """
     frame = sys._getframe().f_back
     while frame is not None and frame.f_globals is globals():
         frame = frame.f_back
-    return frame is not None and not _LIBRARY.match(str(frame.f_globals.get("__name__")))
+    return frame is not None and str(frame.f_globals.get("__name__")).split(".")[0] != __package__
 
 
 def redacted(text: str) -> str:

@@ -67,7 +67,7 @@ async def test_a_handlers_error_is_retry_safe_only_if_the_handler_created_or_for
 ):
     def work(message):
         name, origin = message.payload.decode().split()
-        error = created(name, "shop" if origin == "own" else "ztransport._cluster.native")
+        error = created(name, "shop" if origin == "own" else "ztransport.broker")
         raise error.passed_on() if origin == "passed_on" else error
 
     async with serving(kind, work, gateway) as peer:

@@ -1,12 +1,16 @@
-"""The texts by which clients and servers recognise each other's errors.
+"""The kinds of refusal that clients and servers act on, and their texts on the wire.
 
 An error crosses a connection only as a class and a text. Nodes of other releases match these, so
 they must not change. Add no further one: a program's own errors may have any wording.
+Only `kind` reads a text.
 """
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
+
+from ztransport import Error, LimitExceeded, NoHandler, Overloaded, ShuttingDown
 
 QUEUE_FULL: Final = "the queue is full: publish again later"
 """Begins the `Overloaded` with which a broker refuses a message."""
@@ -34,3 +38,42 @@ LANE_NOT_OPEN: Final = "zt/publish/"
 """Part of the `NoHandler` for a lane that is not open, which names the lane's subject. Besides
 `GatewayLanes`, rust/engine/src/calls/forwarding.rs and rust/py/src/dispatch/turn.rs write one.
 """
+
+
+class Kind(Enum):
+    """What an error means beyond its class. Each is named like its text."""
+
+    QUEUE_FULL = auto()
+    ENGINE_QUEUE_FULL = auto()
+    TOO_MANY_STREAMS = auto()
+    GATEWAY_STOPPING = auto()
+    UNREACHABLE = auto()
+    LANE_CLOSED = auto()
+    LANE_NOT_OPEN = auto()
+
+
+_CONTAINED: Final = (
+    (Overloaded, QUEUE_FULL, Kind.QUEUE_FULL),
+    (Overloaded, ENGINE_QUEUE_FULL, Kind.ENGINE_QUEUE_FULL),
+    (LimitExceeded, TOO_MANY_STREAMS, Kind.TOO_MANY_STREAMS),
+    (ShuttingDown, GATEWAY_STOPPING, Kind.GATEWAY_STOPPING),
+    (NoHandler, LANE_NOT_OPEN, Kind.LANE_NOT_OPEN),
+)
+
+
+def kind(error: Error) -> Kind | None:
+    """Return the kind of a refusal, or `None` for any other error."""
+    if error.text.endswith(LANE_CLOSED):
+        return Kind.LANE_CLOSED
+    if error.text.endswith(UNREACHABLE):
+        return Kind.UNREACHABLE
+    for cls, text, found in _CONTAINED:
+        if isinstance(error, cls) and text in error.text:
+            return found
+    return None
+
+
+def hide_lane(error: Error) -> None:
+    """Remove `LANE_CLOSED` from an error that a program gets, which knows nothing of lanes."""
+    error.text = error.cause = error.text.removesuffix(LANE_CLOSED)
+    error.args = (error.text,)

@@ -139,6 +139,6 @@ class GatewayLanes:
 
 def _marked(error: Exception) -> zt.Error | None:
     """Return the refusal that closes a lane, if the lane's own broker is unreachable."""
-    if isinstance(error, zt.ConnectFailed) and error.text.endswith(refusals.UNREACHABLE):
+    if isinstance(error, zt.ConnectFailed) and refusals.kind(error) is refusals.Kind.UNREACHABLE:
         return zt.ConnectFailed(error.text + refusals.LANE_CLOSED).passed_on()
     return None

@@ -74,6 +74,10 @@ _COLLECT_SECONDS_MAX: Final = 3.0
 """The bounds of a stop's wait for delayed acknowledgements, which ``drain_timeout`` sets."""
 
 
+def _unreachable_at(address: str) -> zt.Error:
+    return zt.ConnectFailed(f"the broker at {address}{refusals.UNREACHABLE}").passed_on()
+
+
 class Gateway:
     """Routes the calls that a node receives to brokers. Create one with `open_gateway`."""
 
@@ -109,12 +113,13 @@ class Gateway:
 
     async def _relay(self, stream: zt.Stream) -> None:
         if self._is_stopping:
-            raise zt.ShuttingDown(STOPPING)
+            raise zt.ShuttingDown(STOPPING).passed_on()
         if stream.subject == "subscribe" and wire.is_partitions_query(stream.metadata):
             await stream.send(wire.PARTITIONS.pack(self.brokers.partitions))
             return
         if self.relays_count >= self._relays_max:
-            raise zt.Overloaded(f"the gateway relays {self._relays_max} streams: relays_max")
+            text = f"the gateway relays {self._relays_max} streams: relays_max"
+            raise zt.Overloaded(text).passed_on()
         with trio.CancelScope() as scope:
             self._relays.add(scope)
             try:
@@ -244,7 +249,8 @@ async def _end_subscription(client: zt.Stream, broker: zt.Stream) -> None:
     elif client.is_closed:
         broker.reset(zt.ConnectionLost("the gateway has lost its client"))
     else:
-        broker.reset(zt.ShuttingDown(STOPPING))  # The broker then reserves the place for a while.
+        # The broker then reserves the place for a while.
+        broker.reset(zt.ShuttingDown(STOPPING).passed_on())
 
 
 class _Upstream:
@@ -284,11 +290,11 @@ class _Upstream:
         with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
             await self._dialled.wait()
             if self.peer is None:
-                raise zt.ConnectFailed(f"the broker at {self._address}{refusals.UNREACHABLE}")
+                raise _unreachable_at(self._address)
             if stream.subject == "subscribe":
                 await self._departures.wait()
             return await self.peer.open_stream(stream.subject, stream.payload, metadata=metadata)
-        raise zt.Overloaded("the broker did not accept the stream in time")
+        raise zt.Overloaded("the broker did not accept the stream in time").passed_on()
 
     async def keep(self, node: zt.Node, client: zt.Peer) -> None:
         """Connect to the broker, and wait until the connection is no longer needed.
@@ -356,7 +362,7 @@ class Brokers:
         return {number: self._unreachable(number) for number in lost} | self._dial_errors
 
     def _unreachable(self, number: int) -> zt.Error:
-        return zt.ConnectFailed(f"the broker at {self._addresses[number]}{refusals.UNREACHABLE}")
+        return _unreachable_at(self._addresses[number])
 
     def _report_with(self, node: zt.Node) -> None:
         """Include the dialling node in the metrics, TLS reloads and crash of ``node``."""

@@ -48,7 +48,7 @@ def now() -> float:
 def may_be_from_broker(error: zt.Error) -> bool:
     """Whether a healthy gateway fails a call like this while its broker is down or full."""
     if isinstance(error, zt.Overloaded):
-        return refusals.QUEUE_FULL in error.text
+        return refusals.kind(error) is refusals.Kind.QUEUE_FULL
     return isinstance(error, zt.ConnectionLost | zt.ShuttingDown | zt.DeadlineExceeded)
 
 
@@ -245,8 +245,7 @@ class Source:
             return await self._open_at(attempt, last, metadata, timeout)
         except zt.LimitExceeded as error:
             # After a failover, the streams fit again once the other gateway has returned.
-            # A broker's limit arrives through the gateway as text, without `_limit`.
-            if self.is_established and refusals.TOO_MANY_STREAMS in str(error):
+            if self.is_established and refusals.kind(error) is refusals.Kind.TOO_MANY_STREAMS:
                 raise zt.Overloaded(str(error)) from error
             raise
 

@@ -58,7 +58,7 @@ class Delivery(ABC):
                 self._waits.remove(scope)
                 self._return_soon(call, fetched)
         if call.method == zeebe.STREAM:  # Java's client reopens a stream only after an error
-            raise ShuttingDown("the edge is stopping: open the stream again")
+            raise ShuttingDown("the edge is stopping: open the stream again").passed_on()
         return None
 
     def close(self) -> None:

@@ -159,15 +159,13 @@ class Publish(Ticket):
     def _note_failure(self, peer: Peer, subject: str, error: Error) -> bool:
         """Close the lane if the call was refused. Return whether it only needs to be reopened."""
         lane = self.lane
-        is_closed = (
-            type(error) is NoHandler and error.retry_safe and refusals.LANE_NOT_OPEN in error.text
-        )
+        kind = refusals.kind(error)
+        is_closed = kind is refusals.Kind.LANE_NOT_OPEN and error.retry_safe
         # The plain subject serves all brokers, and the outage of one must not hold up the others.
         is_outage = _is_outage(error) and not (subject == lane_wire.PLAIN and peer._takes_calls)
-        if error.text.endswith(refusals.LANE_CLOSED):
-            error.text = error.cause = error.text.removesuffix(refusals.LANE_CLOSED)
-            error.args = (error.text,)
-        elif error.text.endswith(refusals.UNREACHABLE) and peer._takes_calls:
+        if kind is refusals.Kind.LANE_CLOSED:
+            refusals.hide_lane(error)
+        elif kind is refusals.Kind.UNREACHABLE and peer._takes_calls:
             is_outage = False  # The lane leads to another gateway, whose other brokers may be up.
         if is_closed or is_outage:
             self.hold()
@@ -210,7 +208,7 @@ class Publish(Ticket):
         try:
             await self._adopt(peer, self._request_opening(peer, seconds), self.lane.replica)
         except BaseException as error:
-            if isinstance(error, Error) and error.text.endswith(refusals.LANE_CLOSED):
+            if isinstance(error, Error) and refusals.kind(error) is refusals.Kind.LANE_CLOSED:
                 self._note_refused_opening(peer, error)
             is_cancelled = not isinstance(error, Exception | GeneratorExit)
             has_expired = is_cancelled or isinstance(error, DeadlineExceeded)
@@ -290,8 +288,7 @@ def cancel(waiter: Waiter | None, cause: BaseException) -> None:
 def _is_outage(error: Error) -> bool:
     """Whether a refusal concerns the whole lane. A full topic must not hold up the others."""
     if isinstance(error, Overloaded):
-        # A gateway's full queue arrives as a class and a text, so only the text can tell.
-        return error.retry_safe and refusals.ENGINE_QUEUE_FULL in error.text
+        return error.retry_safe and refusals.kind(error) is refusals.Kind.ENGINE_QUEUE_FULL
     return error.retry_safe and isinstance(error, ConnectionError | ShuttingDown)
 
 
