@@ -20,7 +20,7 @@ for name in runtime test notebook; do # they share .venv with dev.txt, and so it
 done
 # Every direct dependency at its lower bound. Old releases have wheels only for old Pythons.
 "$tools/bin/uv" pip compile pyproject.toml bench/pyproject.toml requirements/oldest.in \
-    --extra dask --extra grpc --extra metrics --extra proxies --extra tracing --extra zeebe \
+    --extra dask --extra edge --extra grpc --extra metrics --extra proxies --extra tracing --extra zeebe \
     --resolution lowest-direct --python-platform linux --python-version 3.11 --only-binary :all: \
     --no-binary ztransport --no-binary ztransport-bench "${format[@]}" \
     --no-emit-package ztransport --no-emit-package ztransport-bench --output-file requirements/oldest.txt

@@ -1,14 +1,30 @@
-"""Checks of security settings, where Python's truthiness and iteration would hide a mistake."""
+"""Checks of settings and imports, where Python would hide a mistake or name a wrong remedy."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from ztransport._errors import ConfigurationError, redacted
 
 _logger = logging.getLogger("ztransport")
+
+
+class MissingExtra(ModuleNotFoundError):
+    """A package of the ``edge`` extra is not installed. The text has the remedy."""
+
+
+@contextmanager
+def edge_extra(package: str) -> Iterator[None]:
+    """Surround an import of ``package``. Python's error would name an unrelated one: `google`."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        remedy = 'run `pip install ".[edge]"` in a checkout of ztransport'
+        text = f"the package {package} of the extra edge is not installed: {remedy}"
+        raise MissingExtra(text, name=error.name) from None
 
 
 def check_flag(name: str, value: object) -> bool:

@@ -20,6 +20,7 @@ from typing import Annotated
 import typer
 
 from ztransport import _lazy
+from ztransport._checks import edge_extra
 from ztransport._errors import ConfigurationError
 from ztransport._formats import files as _files
 from ztransport._formats import updates
@@ -87,7 +88,8 @@ def _parse(path: Path, lines: list[str]) -> dict[str, tuple[str, ...]]:
 
 
 def _check_line(place: str, name: str, hashed: str) -> None:
-    import argon2
+    with edge_extra("argon2-cffi"):
+        import argon2
 
     try:
         kind = argon2.extract_parameters(hashed).type
@@ -101,12 +103,8 @@ def _check_line(place: str, name: str, hashed: str) -> None:
 
 def hasher() -> _lazy.PasswordHasher:
     """Return an argon2id hasher with the costs of RFC 9106's second recommendation."""
-    try:
+    with edge_extra("argon2-cffi"):
         import argon2
-    except ModuleNotFoundError:
-        raise ConfigurationError(
-            "passwords need the package argon2-cffi: pip install argon2-cffi"
-        ) from None
     return argon2.PasswordHasher()
 
 
@@ -163,7 +161,8 @@ def _hash(password: str, hashes: tuple[str, ...]) -> str:
 
     Issued tokens are tied to the hash, so setting the same password again must not change it.
     """
-    from argon2.exceptions import VerificationError
+    with edge_extra("argon2-cffi"):
+        from argon2.exceptions import VerificationError
 
     for hashed in hashes:
         with suppress(VerificationError):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import typer
 
 import ztransport as zt
+from ztransport._checks import MissingExtra
 from ztransport._errors import redacted
 from ztransport.cli._terminal import printable
 
@@ -37,6 +38,8 @@ def run(app: Callable[..., Any], program: str, arguments: Sequence[str] | None) 
     _open_standard_streams()
     try:
         code = app(arguments, prog_name=program, standalone_mode=False)
+    except MissingExtra as error:
+        leave(f"{program}: {error}", MISTAKE)
     except ModuleNotFoundError as error:
         name = str(error.name).partition(".")[0]
         leave(f"{program}: no module {name}: pip install {name}", MISTAKE)

@@ -16,7 +16,6 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 import trio
-from google.protobuf.message import DecodeError
 
 import ztransport as zt
 from ztransport.edge import zeebe
@@ -24,6 +23,7 @@ from ztransport.edge._calls import Call
 from ztransport.edge._forwarding import Forwarder, without_address
 from ztransport.edge.zeebe._delivery import Delivery
 from ztransport.edge.zeebe._known_jobs import Job, KnownJobs
+from ztransport.edge.zeebe._messages import DecodeError
 from ztransport.gateway import Brokers
 from ztransport.gateway._server import REDIAL_SECONDS
 from ztransport.grpc import Status

@@ -19,19 +19,21 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
 import trio
-from joserfc.errors import JoseError
-from joserfc.jwa import JWSAlgModel
-from joserfc.jwk import Key, import_key
-from joserfc.jws import JWSRegistry
 
 from ztransport._backends.gil import Claim
-from ztransport._checks import check_given
+from ztransport._checks import check_given, edge_extra
 from ztransport._errors import ConfigurationError, ConnectFailed, Error, Rejected
 from ztransport._formats.files import check_path, parse_json, read_bytes
 from ztransport.edge._credentials import NoKeys, refused
 from ztransport.edge._misconfiguration import with_another
 from ztransport.edge.authentication._trust import client_context
 from ztransport.grpc import Status
+
+with edge_extra("joserfc"):
+    from joserfc.errors import JoseError
+    from joserfc.jwa import JWSAlgModel
+    from joserfc.jwk import Key, import_key
+    from joserfc.jws import JWSRegistry
 
 KEYS_SECONDS: Final = 300.0
 """Time after which the cached keys are fetched again."""

@@ -11,14 +11,17 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-import h11
 import trio
 
 from ztransport._backends.trio import look_up
+from ztransport._checks import edge_extra
 from ztransport._core.tls_reload import Rotation
 from ztransport._errors import ConfigurationError, TLSError
 from ztransport._ztransport import TlsFilter
 from ztransport.edge.token_endpoint._tls import TlsStream
+
+with edge_extra("h11"):
+    import h11
 
 BYTES_MAX: Final = 16 * 1024
 """Size limit of a request's head, and also of its body."""

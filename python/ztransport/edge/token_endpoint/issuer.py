@@ -10,10 +10,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import trio
-from joserfc import jws, jwt
-from joserfc.jwk import ECKey
 
-from ztransport._checks import check_given
+from ztransport._checks import check_given, edge_extra
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats.files import check_path
 from ztransport.config import check_seconds
@@ -23,6 +21,10 @@ from ztransport.edge.authentication import Proven, Remembered, Shown, refused
 from ztransport.edge.passwords import Passwords
 from ztransport.edge.token_endpoint import keys
 from ztransport.edge.tokens import EXPIRED, LEEWAY_SECONDS, WRONG_SIGNATURE, parse, signer
+
+with edge_extra("joserfc"):
+    from joserfc import jws, jwt
+    from joserfc.jwk import ECKey
 
 AUDIENCE: Final = "zeebe-api"
 

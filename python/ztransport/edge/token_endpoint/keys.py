@@ -12,9 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from joserfc.errors import JoseError
-from joserfc.jwk import ECKey
-
+from ztransport._checks import edge_extra
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import parse_json, read_bytes
 from ztransport._formats.updates import (
@@ -24,6 +22,10 @@ from ztransport._formats.updates import (
     replace,
     warn_if_readable,
 )
+
+with edge_extra("joserfc"):
+    from joserfc.errors import JoseError
+    from joserfc.jwk import ECKey
 
 ALGORITHM: Final = "ES256"
 

@@ -10,13 +10,13 @@ from dataclasses import replace
 from typing import Any, Final
 
 import trio
-from google.protobuf.message import DecodeError
 
 from ztransport._errors import Error, Rejected, ShuttingDown
 from ztransport.edge import zeebe
 from ztransport.edge._calls import Call
 from ztransport.edge._forwarding import Forwarder, note_reply
 from ztransport.edge.zeebe._known_jobs import KnownJobs
+from ztransport.edge.zeebe._messages import DecodeError
 from ztransport.grpc import Status
 
 RETURN_SECONDS: Final = 5.0

@@ -11,13 +11,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-try:
+from ztransport._checks import edge_extra
+
+with edge_extra("protobuf"):
     from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
     from google.protobuf.message import DecodeError
-except ModuleNotFoundError:  # Python's error would name `google`, an unrelated package
-    raise ModuleNotFoundError(
-        "an edge needs the package protobuf: pip install protobuf", name="protobuf"
-    ) from None
 
 __all__ = ["DecodeError", "class_of"]
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from google.protobuf.message import DecodeError
-
 from ztransport.edge import zeebe
+from ztransport.edge.zeebe._messages import DecodeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
