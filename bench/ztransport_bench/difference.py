@@ -18,8 +18,10 @@ class Difference:
 
     results: tuple[Result, Result]
     verdict: Verdict | None = None
-    """None if the runs have different numbers of `brokers`, so that nothing is judged."""
+    """None if the runs have different `clients` or numbers of `brokers`: nothing is judged then."""
     brokers: tuple[int, int] = (0, 0)
+    clients: tuple[str, str] | None = None
+    """The names of the two clients, if they differ. That of the built-in one is empty."""
     is_gated: bool = False
     """Whether a threshold applies."""
     pair: pairs.Pair | None = None
@@ -38,6 +40,8 @@ def between(
     summaries = a.summary, b.summary
     if brokers := _unequal_brokers(*summaries):
         return Difference((a, b), brokers=brokers)
+    if clients := _unequal_clients(*summaries):
+        return Difference((a, b), clients=clients)
     is_gate = threshold is not None or bool(metrics)
     environments = [run.manifest["environment"] for run in runs]
     machines_differ = processors.differ(*environments) or processors.clocks_differ(*environments)
@@ -46,6 +50,14 @@ def between(
     verdict = regressions.judge(runs, summaries, threshold, metrics, is_gate=is_gate)
     pair = pairs.compare_sides(runs, summaries) if pair_analysis.are_paired(*runs) else None
     return Difference((a, b), verdict, is_gated=threshold is not None, pair=pair)
+
+
+def _unequal_clients(a: Summary, b: Summary) -> tuple[str, str] | None:
+    """Name each run's client, if their code or event loop differs."""
+    old, new = a.scenario.client, b.scenario.client
+    if all(old.get(key) == new.get(key) for key in ("own_sha256", "loop")):
+        return None
+    return old.get("name", ""), new.get("name", "")
 
 
 def _unequal_brokers(a: Summary, b: Summary) -> tuple[int, int] | None:

@@ -140,6 +140,22 @@ def test_a_nodes_servicer_gets_bodies_and_a_timeline_from_two_generators(cluster
     assert sustained["per_second"][0]["memory_bytes"] > 1e7
 
 
+def test_a_client_runs_on_each_load_host(cluster):
+    async def client(_node, connect):
+        peer = await connect()
+        return lambda _: peer.request("get", b"")
+
+    def setup(node):
+        node.handle("get", lambda _: b"")
+
+    settings = SHORT | {"rate": 200, "in_flight": 4, "variant": "mtls"}
+    runs = cluster.measure(
+        place=["broker=a", "generator=a,b"], servicer=setup, client=client, **settings
+    )
+    for row in ztransport_bench.results(runs):
+        assert (row["failed"], row["client_cpu_us_per_message"] > 0) == (0, True)
+
+
 def test_a_remote_grpc_servers_children_are_counted_and_its_log_is_printed(cluster, capsys):
     def register(server):
         import grpc

@@ -40,6 +40,7 @@ def run(line, *more):
 
 def test_the_guide_shows_the_examples_files():
     files = {path.name: path.read_text() for path in Path().iterdir() if path.is_file()}
+    assert files.pop("work_queue.py") == (ROOT / "examples/work_queue.py").read_text()
     assert files == {name: text for name, text in FILES.items() if name != "measure.py"}
 
 

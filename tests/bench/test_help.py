@@ -9,7 +9,7 @@ import pytest
 from ztransport_bench.cli.commands import MISTAKE, PROGRAMS, main
 from ztransport_bench.plan.settings import Settings, profile_of
 
-NAMES = {field.name for field in dataclasses.fields(Settings)} - {"base"}
+NAMES = {field.name for field in dataclasses.fields(Settings)} - {"base", "client_base"}
 FLAGS = {f"--{name.replace('_', '-')}" for name in NAMES}
 
 

@@ -72,6 +72,12 @@ class Scenario:
     reference: Record | None = None
     """The workload of the echo that tracks the machine's speed; None if the run has none."""
 
+    @property
+    def client(self) -> Record:
+        """The user's client of `--client`; empty if the built-in load generator made the load."""
+        client: Record = self.custom.get("client", {})
+        return client
+
 
 _KEYS = frozenset(scenario_field.name for scenario_field in fields(Scenario))
 

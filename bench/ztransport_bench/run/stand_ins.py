@@ -13,7 +13,7 @@ from ztransport_bench.testbed.load_generator import GRPC_ECHO
 def refuse(profile: Profile) -> None:
     """Raise BenchError if the load would never reach the user's servicer."""
     work = profile.custom
-    if not (work and work.handler and work.method):
+    if not (work and work.handler and work.method) or work.client:
         return
     method = work.method.lstrip("/")
     if method.startswith("zt/") or method in (PROBE, GRPC_ECHO):

@@ -111,11 +111,11 @@ def _imported_packages(namespaces: Iterable[Namespace]) -> set[str]:
     packages = set()
     for names in namespaces:
         for value in list(names.values()):  # Another thread may change them meanwhile.
-            packages.add(_package(value))
+            packages.add(package_of(value))
     return packages
 
 
-def _package(value: Any) -> str:
+def package_of(value: Any) -> str:
     """Return the package of a module, function or class, or else that of the object's class."""
     kind = type(value)  # `isinstance` would evaluate a lazy proxy.
     if issubclass(kind, ModuleType):
@@ -147,7 +147,7 @@ def _names_used(function: Function) -> set[str]:
         names |= new_names
         for name in sorted(new_names):
             value = current.__globals__.get(name)
-            if (package := _package(value)) in LOOPS:
+            if (package := package_of(value)) in LOOPS:
                 names.add(package)
             if type(value) is FunctionType:
                 pending.append(value)

@@ -24,6 +24,7 @@ VARY = (
     "If messages must differ, give --payload MODULE:FUNCTION, and make its ids with uuid.uuid4(): "
     "files are sent repeatedly, and a function gets the same numbers in every run."
 )
+VARY_CALLS = "If messages must differ, make their ids with uuid.uuid4(): call numbers repeat."
 UNREADABLE = re.compile(
     r"(?i)decod(e|ing)|pars(e|ing)|unpickl|unpack|deserializ|validation|invalid literal"
 )

@@ -31,7 +31,7 @@ from ztransport import serving
 from ztransport.broker import Broker, open_broker
 from ztransport_bench.host import opened_files
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.plan.handler import TIMESTAMP_BYTES, Handler
+from ztransport_bench.plan.handler import PROBE, TIMESTAMP_BYTES, Handler
 from ztransport_bench.servers import (
     hidden_errors,
     loop_detection,
@@ -43,11 +43,9 @@ from ztransport_bench.servers import (
 )
 from ztransport_bench.servers.order_broker import LIMITS
 
-__all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
+__all__ = ["LIMITS", "PROBE", "SUBJECT", "Job", "failure_file"]
 
 SUBJECT = "work"
-PROBE = "bench.probe"
-"""The echo that verifies a path. A servicer may have a subject "echo" of its own."""
 CHECK_CALLS = 3
 TIMEOUT_S = 5.0
 POLL_S = 0.01
@@ -193,7 +191,9 @@ def ready_file(job_file: Path) -> Path:
     return job_file.with_suffix(".ready")
 
 
-def _run(loop: str | None, main: Callable[[], Awaitable[T]]) -> T:
+def run_under(loop: str | None, main: Callable[[], Awaitable[T]]) -> T:
+    """Run an async function under the named event loop."""
+
     async def coroutine() -> T:
         return await main()
 
@@ -357,7 +357,7 @@ class _Process:
         failures = self._failures
         failures.reset()
         try:
-            _run(loop, partial(self._run_trial, loop, samples))
+            run_under(loop, partial(self._run_trial, loop, samples))
         except (servicer_host.WrongServer, BenchError):
             raise
         except _NoReply as error:
@@ -421,6 +421,7 @@ class _Process:
         node_id = self._options.node_id
         async with zt.open_node(listen, cluster="check", node_id=node_id, tls=None) as node:
             is_stream = mistakes.watch_streams(node)
+            node.handle(PROBE, lambda message: message.payload)
             tracer.start()
             try:
                 await self._host(node, ready)
@@ -595,7 +596,7 @@ def main() -> None:
     if options.check:
         process.check()
     else:
-        _run(job.handler.loop, process.serve)
+        run_under(job.handler.loop, process.serve)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ import inspect
 import logging
 import os
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any, NoReturn
 
@@ -33,6 +33,20 @@ async def host(
 
     Raises WrongServer, or the error of the servicer, of one of its tasks, or of `ready`.
     """
+    try:
+        await host_with(setup, (server,), watchdog, lambda _: ready())
+    except Exception as error:
+        failure = error
+    raise _cause(failure, server)
+
+
+async def host_with(
+    setup: Function,
+    arguments: tuple[object, ...],
+    watchdog: Watchdog,
+    ready: Callable[[Any], Awaitable[None]],
+) -> NoReturn:
+    """Like `host`, for a function of any arguments. `ready` gets what that returns or yields."""
     loop = _Asyncio() if asyncio._get_running_loop() else _Trio()
     failure = None
     is_terminated = False
@@ -40,11 +54,11 @@ async def host(
         async with contextlib.AsyncExitStack() as stack:
             await loop.open_scope(stack)
             with watchdog:
-                await _enter(stack, setup, server, watchdog)
+                value = await _enter(stack, setup, arguments, watchdog)
             stack.callback(loop.cancel_soon)
             await_sigterm = loop.on_sigterm()
             try:
-                await ready()
+                await ready(value)
             except Exception as error:  # It is not the servicer's, which must not swallow it.
                 failure = error
             else:
@@ -56,27 +70,40 @@ async def host(
         failure = failure or error
     if is_terminated:
         os._exit(0)  # A normal exit would wait for the servicer's threads.
-    raise _cause(failure or RuntimeError("it cancelled itself while it served"), server)
+    raise failure or RuntimeError("it cancelled itself while it served")
 
 
 async def _enter(
-    stack: contextlib.AsyncExitStack, setup: Function, server: object, watchdog: Watchdog
-) -> None:
+    stack: contextlib.AsyncExitStack,
+    setup: Function,
+    arguments: tuple[object, ...],
+    watchdog: Watchdog,
+) -> object:
     """Run a servicer's start-up in any of its forms, and leave its exit code on the stack."""
     if inspect.isasyncgenfunction(setup):
         setup = contextlib.asynccontextmanager(setup)
     elif inspect.isgeneratorfunction(setup):
         setup = contextlib.contextmanager(setup)
-    result = setup(server)
+    result = setup(*arguments)
     if inspect.isawaitable(result):
         watchdog.awaited = result
-        await result
-    elif isinstance(result, contextlib.AbstractAsyncContextManager):
+        return await result
+    if isinstance(result, contextlib.AbstractAsyncContextManager):
         entering = stack.enter_async_context(result)
         watchdog.awaited = getattr(result, "gen", entering)
-        await entering
-    elif isinstance(result, contextlib.AbstractContextManager):
-        stack.enter_context(result)
+        return await entering
+    if isinstance(result, contextlib.AbstractContextManager):
+        return stack.enter_context(result)
+    return result
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error, or all that are in its exception groups."""
+    if isinstance(error, BaseExceptionGroup):
+        for inner in error.exceptions:
+            yield from leaves(inner)
+    else:
+        yield error
 
 
 def _cause(error: Exception, server: object) -> Exception:

@@ -89,11 +89,18 @@ class Watchdog:
         self._timer.cancel()
 
     def _expire(self) -> None:
-        stack = traceback.StackSummary.extract(_suspended_frames(self.awaited))
-        frames = list(stack) or _running_frames(self._thread)
-        place = "".join(traceback.format_list(frames)).rstrip()
+        place = waiting_place(self.awaited) or _format_frames(_running_frames(self._thread))
         cause = f"its start-up did not end within {self._seconds:.0f} s"
         self._report(f"{cause}: {REMEDY}\nIt waits here:\n{place}")
+
+
+def waiting_place(awaited: object) -> str:
+    """Format the frames in which a coroutine or generator waits; empty if it is running."""
+    return _format_frames(traceback.StackSummary.extract(_suspended_frames(awaited)))
+
+
+def _format_frames(frames: list[traceback.FrameSummary]) -> str:
+    return "".join(traceback.format_list(frames)).rstrip()
 
 
 def _suspended_frames(awaited: object) -> Iterator[tuple[FrameType, int]]:

@@ -76,6 +76,8 @@ def value(window: Window, metric: str) -> float | None:
 
     If `metric` names a process role, such as "broker", the result is its CPU µs per message.
     """
+    if metric == CPU and window.cpu_us.get("generator") and not value(window, SERVER_CPU):
+        return None  # A client's CPU time is no total if that of its target is unknown.
     if metric in SUMMED:
         return sum(window.cpu_us.get(role) or 0.0 for role in SUMMED[metric]) or None
     if metric == THROUGHPUT:
@@ -111,7 +113,8 @@ def counts(windows: Sequence[Window], metric: str, manifest: Record) -> dict[Rou
     if metric not in SUMMED or not windows or not is_custom(windows[0].workload):
         return None
     custom = scenario_of(manifest).custom
-    is_echo = custom and not custom.get("handler") and not custom.get("bodies_sha256")
+    is_echo = custom and not any(map(custom.get, ("handler", "client", "bodies_sha256")))
+    is_echo = is_echo and not any(target.get("pids") for target in scenario_of(manifest).targets)
     if is_echo:
         return None
     messages: dict[Round, list[int]] = {}
@@ -243,7 +246,7 @@ def _mean_cores(windows: Sequence[Window], roles: Sequence[str]) -> float:
 def _target_utilisation(windows: Sequence[Window], scenario: Scenario) -> dict[str, Any]:
     """Return the saturation and bottleneck fields for an endpoint given by --target.
 
-    Only the load generator's CPU use is known, because the run did not start the server.
+    Only the load generator's core is known, because the run did not start the server.
     """
     first = windows[0]
     client_share = median(window.client_busy_share or 0.0 for window in windows)

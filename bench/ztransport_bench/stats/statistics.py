@@ -239,7 +239,7 @@ class Scene:
 
     @property
     def has_targets(self) -> bool:
-        """Whether the variants are external endpoints, whose CPU time is unknown."""
+        """Whether the variants are external endpoints."""
         return self.baseline != PLAIN
 
     @property

@@ -63,7 +63,11 @@ class Sweep:
     proxy_shares_core: bool = True
     """Whether the server's proxy ran on the server's core."""
     has_targets: bool = False
-    """Whether the variants are external endpoints, whose CPU time is unknown."""
+    """Whether the variants are external endpoints."""
+    has_cpu_times: bool = True
+    """Whether every variant's CPU time is known. That of a target needs its `pid`."""
+    client: str = ""
+    """The name of the user's client, if that made the load."""
     workload: str = ""
     is_cluster: bool = False
     is_echo: bool = False
@@ -285,6 +289,8 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         is_publishing=is_publishing,
         budget_s=summary._limits.p99_budget_s,
         has_targets=bool(scenario.targets),
+        has_cpu_times=all(target.get("pids") for target in scenario.targets),
+        client=scenario.client.get("name", ""),
         workload=workload,
         _sustained_loads=sustained_loads,
         _steps=[step for step in summary._steps if step.workload == workload],

@@ -21,6 +21,7 @@ from ztransport_bench.host.memory import Sampler
 from ztransport_bench.host.placement import Placement, placement, spare_core
 from ztransport_bench.host.processes import LOOPBACK, Program, needing_room, scratch_folder
 from ztransport_bench.host.user_server import UserServer
+from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.targets import GRPC, Target
 from ztransport_bench.plan.topology import Process
@@ -30,7 +31,15 @@ from ztransport_bench.proxies import KINDS, Kind, Ports, Tool, relay
 from ztransport_bench.servers import node_server, profiled_server
 from ztransport_bench.testbed import edge, preflight, replica_watch
 from ztransport_bench.testbed.bodies import SAMPLES, SURVEYED, Supply
-from ztransport_bench.testbed.load_generator import SUBJECT, Asked, Generator, Result
+from ztransport_bench.testbed.clients import Clients
+from ztransport_bench.testbed.deployment import Deployment
+from ztransport_bench.testbed.load_generator import (
+    SUBJECT,
+    Asked,
+    Generator,
+    Result,
+    start_generator,
+)
 from ztransport_bench.testbed.stack import BACKEND, NETWORK, Endpoint, Site, Stack
 from ztransport_bench.testbed.tap import capture
 
@@ -61,6 +70,11 @@ class Agent:
         self._first_port = first_port
         self.stacks: dict[str, Stack] = {}
         self._generator: Generator | None = None
+        self._clients: Clients | None = None
+        self._client: Generator | None = None
+        """The user's client, if it makes the load of the current window."""
+        self._deployments: dict[str, Deployment] = {}
+        """The processes of each target with a `pid`, by its name."""
         self._cleanup = ExitStack()
         self._known_exits = set[Program]()
         """The programs whose exit was already reported, or that this agent stopped."""
@@ -121,6 +135,13 @@ class Agent:
         """Try the user's handler, as `preflight.check_handler_once` does."""
         return preflight.check_handler_once(work, samples, self._logs)
 
+    def check_client(self, spec: Asked) -> Handler:
+        """Try the user's client on a running variant, as `Clients.tried` does."""
+        assert self._clients is not None  # `open` has got a workload with a client
+        core = self._cores(REFERENCE)["generator"]
+        with needing_room(self._folder):
+            return self._clients.tried(spec.variant, core, self._request(spec))
+
     def standard_error(self) -> tuple[str, str]:
         """Return the end of what the user's stopped servers wrote: the new and the earlier code."""
         return self._logs[False].text, self._logs[True].text
@@ -134,6 +155,8 @@ class Agent:
             self._payload_files = {}
             if work is not None and work.handler is not None:
                 self._job = preflight.write_job(work, self._folder, [])
+            if work is not None and work.client is not None:
+                self._clients = Clients(work.client, self._folder)
             if work is not None and work.before is not None:
                 folder = self._folder / "before"
                 folder.mkdir()
@@ -146,6 +169,8 @@ class Agent:
 
     def open_target(self, target: Target) -> None:
         """Write an external target's certificates and key to files with mode 0600."""
+        if target.pids:
+            self._deployments[target.name] = Deployment(target.pids)
         paths = self._pems.setdefault(target.name, {})
         with needing_room(self._folder):
             for name, pem in target.pems:
@@ -181,11 +206,14 @@ class Agent:
         with ExitStack() as cleanup:
             for stack in self.stacks.values():
                 cleanup.callback(stack.close)
+            if self._clients:
+                self._clients.stop_all()
+            for stack in self.stacks.values():
                 stack.kill()
             if self._generator is not None:
                 cleanup.callback(self._generator.close)
             self.stacks = {}
-            self._generator = None
+            self._generator = self._client = None
             self._known_exits.clear()
 
     def raise_handler_failure(self) -> None:
@@ -202,6 +230,8 @@ class Agent:
 
     def has_raised(self) -> bool:
         """Whether the user's code, but not that of `--before`, has raised on this host."""
+        if self._clients and self._clients.has_failed:
+            return True
         return bool(self._job and node_server.failure_file(self._job).exists())
 
     def new_crashes(self) -> list[dict[str, Any]]:
@@ -350,6 +380,8 @@ class Agent:
 
     def stop(self, variant: Variant) -> None:
         """End a variant's processes."""
+        if self._clients:
+            self._clients.stop(variant)
         if stack := self.stacks.pop(variant.key, None):
             # Another variant may share a broker, and must not report its end as a crash.
             self._known_exits.update(stack.programs.values())
@@ -359,18 +391,26 @@ class Agent:
         """Describe the exit of one of a variant's processes; None if all still run."""
         return self._stack(variant).ended
 
+    def target_exit(self, variant: Variant) -> str | None:
+        """Name a process of a target that has ended in the latest window, if any has."""
+        deployment = self._deployments.get(variant.name)
+        return deployment.ended() if deployment else None
+
     def start_generator(self) -> None:
-        """Start the load generator, in place of an earlier one."""
+        """Start the load generator, in place of an earlier one. Idle clients stay warm."""
+        self._client = None
+        if self._clients:
+            self._clients.stop_busy()
         if self._generator is not None:
             self._generator.close()
         with needing_room(self._folder):
-            self._generator = Generator(self._folder, self._cores(REFERENCE)["generator"])
+            self._generator = start_generator(self._folder, self._cores(REFERENCE)["generator"])
 
     @property
     def generator(self) -> Generator:
-        """The running load generator."""
+        """The running load generator, or the user's client in its place."""
         assert self._generator is not None  # `Session` calls `start_generator` first
-        return self._generator
+        return self._client or self._generator
 
     def make_bodies(self, spec: Asked) -> float:
         """Call the payload function, and return the share of a window that its bodies last for."""
@@ -384,6 +424,14 @@ class Agent:
         if spec.work.senders * len(self.stacks) > kept_max:
             spec = replace(spec, keeps_connections=False)
         self._spec = spec
+        self._client = None
+        if spec.work.client and self._clients:
+            with needing_room(self._folder):
+                core = self._cores(REFERENCE)["generator"]
+                self._client = self._clients.of(spec.variant, core)
+        self.generator.prepare(self._request(spec))
+
+    def _request(self, spec: Asked) -> dict[str, Any]:
         stack = self._stack(spec.variant)
         target = spec.variant.target
         if target is not None:
@@ -394,7 +442,7 @@ class Agent:
             line["payload_file"] = str(self._payload_file(spec.work.payload))
         if spec.work.bodies is not None and self._supply is not None:
             line |= self._supply.options(spec)
-        self.generator.prepare(line)
+        return line
 
     def _payload_file(self, payload: bytes) -> Path:
         if payload not in self._payload_files:
@@ -420,6 +468,8 @@ class Agent:
     def wait_ready(self) -> None:
         """Wait until the generator has warmed up."""
         self.generator.wait_ready()
+        for deployment in self._deployments.values():
+            deployment.watch()
 
     def go(self) -> None:
         """Tell the warmed-up load generator to start the timed measurement."""
@@ -440,7 +490,7 @@ class Agent:
         """Read the CPU clocks of this host's processes for a variant; None if it has none."""
         pids = self._stack(variant).pids_of(entry)
         if self._generator is not None:
-            pids["generator"] = [self._generator.role.pid]
+            pids["generator"] = [self.generator.role.pid]
         if not pids:
             return None
         cores = self._site.cores(variant)
@@ -448,6 +498,8 @@ class Agent:
         for role, broker in self._stack(variant).brokers_of(entry).items():
             if isinstance(broker, UserServer):
                 reading.cpu_ns[role] = broker.tree.cpu_ns()
+        if deployment := self._deployments.get(variant.name):
+            reading.cpu_ns["broker"] = deployment.tree.cpu_ns()
         return replace(reading, cores=cores)
 
     def watch_memory(self, variant: Variant, entry: str) -> None:
@@ -464,6 +516,7 @@ class Agent:
 
     def capture(self, variant: Variant) -> dict[str, object]:
         """Send traffic through a variant's encrypted hop, and return its TLS parameters."""
+        self._client = None
         stack = self._stack(variant)
         peer = stack.peer or Endpoint(stack.host, next(iter(stack.entries.values())))
         # Between two proxies, the tap must listen where the client's spare route leads.

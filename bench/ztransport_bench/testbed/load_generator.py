@@ -217,7 +217,7 @@ def merged(results: Sequence[Result]) -> Result:
         for result in results:
             counts += Counter(result[key])
         total[key] = dict(counts)
-    for key in ("seconds", "silent_s"):
+    for key in ("seconds", "silent_s", "busy_share"):
         total[key] = max(result.get(key, 0) for result in results)
     timelines = [result.get("per_second", ()) for result in results]
     total["per_second"] = [_merge_second(parts) for parts in zip(*timelines, strict=True)]
@@ -247,9 +247,8 @@ class Generator:
     slow. Waiting raises Refused, or BenchError if the generator is no longer usable.
     """
 
-    def __init__(self, folder: Path, core: int | None) -> None:
-        command = [generator.program(), "generate"]
-        self.role = Role("generator", command, folder / "generator.log", core=core)
+    def __init__(self, role: Role) -> None:
+        self.role = role
         self._seconds_max = WAIT_S_MAX
 
     def prepare(self, line: Mapping[str, Any]) -> None:
@@ -277,8 +276,12 @@ class Generator:
         self.role.say("")
         return self._expect("result")
 
+    def _answer(self, seconds_max: float) -> Result:
+        message: Result = self.role.answer(seconds_max)
+        return message
+
     def _expect(self, event: str) -> Result:
-        message: Result = self.role.answer(self._seconds_max)
+        message = self._answer(self._seconds_max)
         if message["event"] == "refused":
             raise Refused(str(message["error"]))
         if message["event"] != event:
@@ -288,3 +291,9 @@ class Generator:
     def close(self) -> None:
         """Terminate the generator's process."""
         self.role.close()
+
+
+def start_generator(folder: Path, core: int | None) -> Generator:
+    """Start the built-in load generator."""
+    command = [generator.program(), "generate"]
+    return Generator(Role("generator", command, folder / "generator.log", core=core))

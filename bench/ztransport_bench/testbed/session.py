@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Self
 
 from ztransport_bench.host import cpu, tls_settings
-from ztransport_bench.host.errors import BenchError, HandlerError, InvalidMeasurement
+from ztransport_bench.host.errors import BenchError, ClientError, HandlerError, InvalidMeasurement
 from ztransport_bench.host.placement import placement
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.variants import EDGE, PLAIN, REFERENCE, Hop, Variant
@@ -489,6 +489,12 @@ class Session:
         failures = []
         try:
             measured = self._measure_with_retries(spec)
+        except ClientError:
+            # The server's failure or crash comes first: it breaks the client's streams too.
+            self.hosts.broker.raise_handler_failure()
+            if not any(agent.ended(spec.variant) for agent in self.hosts.all):
+                raise
+            self.start_generators()
         except (HostLost, HandlerError):
             raise
         except BenchError as error:
@@ -503,6 +509,8 @@ class Session:
             self._note_idle_brokers()
         elif spec.variant.followers and spec.work.handler:
             self._followers.check_links(spec.variant)
+        if spec.variant.target and (ended := self.hosts.broker.target_exit(spec.variant)):
+            failures.append(ended)
         return Outcome(self.generation, measured, (*exits, *failures))
 
     def _measure_with_retries(self, spec: Asked) -> Measured:

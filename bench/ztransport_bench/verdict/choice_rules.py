@@ -85,10 +85,10 @@ def most_encrypted(sweep: Sweep, names: Collection[str]) -> list[str]:
 
 
 def _choose_by_cpu_time(sweep: Sweep, able: Sequence[str]) -> Choice:
-    if sweep.has_targets or not able:  # The CPU time of a target is unknown.
+    if not (sweep.has_cpu_times and able):
         return Choice(tuple(able))
     names = list(able)
-    if st.TLS in able:
+    if st.TLS in able and not sweep.has_targets:
         names = [name for name in able if name != st.MTLS]
     scenes = [scene for scene in (sweep.stated, sweep.closed) if scene and _has_verdict(scene)]
     if not scenes:
@@ -104,7 +104,7 @@ def _choose_by_cpu_time(sweep: Sweep, able: Sequence[str]) -> Choice:
 
     losers = {}
     for name in able:
-        wins_with_tls = name == st.MTLS and st.TLS in best
+        wins_with_tls = name not in names and st.TLS in best
         if name not in best and not wins_with_tls:
             losers[name] = terms.Reason(terms.MORE_CPU)
     findings = {name: _compare_cpu_time(deciding_scene, name, best[0]) for name in tied}

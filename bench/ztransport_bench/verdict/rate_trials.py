@@ -20,6 +20,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.record.validity import SATURATED_SHARE
 from ztransport_bench.stats import intervals, missed_messages, staircase_steps, terms
 from ztransport_bench.stats.missed_messages import LATE_SHARE, Count, Windows
 from ztransport_bench.stats.statistics import Costs, Scene, Summary
@@ -152,6 +153,7 @@ def _judge_short(sweep: Sweep, trial: Trial) -> Trial:
         failure = rejection
     if not failure:
         failure = _lateness(sweep, tail)
+    failure = _blame_client(sweep, tail, failure)
 
     doubt = _short_doubt(trial.costs, tail, failure, sweep.budget_s)
     if failure and _is_due_to_starvation(failure, Windows(), tail._windows, sweep.budget_s):
@@ -220,6 +222,7 @@ def _judge_sustained(sweep: Sweep, trial: Trial, short_tail: Tail | None) -> Tri
     counts = missed_messages.count_at_rate(short_windows, tail._windows, sweep.budget_s)
 
     failure = trial.failure or _loss(tail) or _lateness(sweep, tail) or _too_many_misses(counts)
+    failure = _blame_client(sweep, tail, failure)
     if rejection and (not failure or failure.cause in (terms.P99, terms.MISSED)):
         failure = rejection
 
@@ -297,6 +300,17 @@ def _lateness(sweep: Sweep, tail: Tail) -> Reason | None:
     if tail.p99_us and _exceeds(tail.p99_us, sweep.budget_s):
         return Reason(terms.P99, (tail.p99_us,))
     return None
+
+
+def _blame_client(sweep: Sweep, tail: Tail, failure: Reason | None) -> Reason | None:
+    """Put lateness down to the user's client if that had no time to spare, and the server had."""
+    if not (sweep.client and failure and failure.cause in (OVERLOADED, terms.P99, terms.MISSED)):
+        return failure
+    is_full = [
+        (window.server_busy_share or 0) < SATURATED_SHARE <= (window.client_busy_share or 0)
+        for window in tail._windows
+    ]
+    return Reason(terms.GENERATOR_BEHIND) if 2 * sum(is_full) > len(is_full) else failure
 
 
 def _exceeds(latency_us: float | None, budget_s: float | None) -> bool:

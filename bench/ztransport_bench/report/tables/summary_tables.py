@@ -79,10 +79,27 @@ def by_variant(sweep: Sweep, closed: Sequence[Scene], is_ready: IsReady = always
     if any(column.metric == st.SERVER_CPU for column in columns):
         proxies = ", with the proxies" if any(map(words.proxy, variants)) else ""
         remarks.append(f"Server CPU is per {sweep.singular_noun}{proxies}.")
+        if sweep.has_targets:
+            remarks.append("It includes the work for other clients.")
+    if sweep.client:
+        remarks += _client_cpu_remark(sweep, variants)
     headers = ["", *(column.heading for column in columns)]
     return Table(
         Grid(headers, rows), " ".join(remarks), [cell for column in table for cell in column]
     )
+
+
+def _client_cpu_remark(sweep: Sweep, variants: Sequence[str]) -> list[str]:
+    """State the CPU time of the user's client, under the load of the servers' column."""
+    scene = sweep.stated or sweep.closed
+    parts = []
+    for variant in variants:
+        costs = scene.of(variant) if scene else None
+        if costs and (cpu_us := costs.role_cpu_us.get("generator")):
+            parts.append(f"{words.duration(cpu_us)} with {row_name(sweep, variant)}")
+    if not parts:
+        return []
+    return [f"The load generator is your client, whose CPU time is apart: {words.listed(parts)}."]
 
 
 def columns_of(sweep: Sweep, closed: Sequence[Scene]) -> list[Column]:

@@ -67,9 +67,9 @@ def additions(scene: Scene) -> Grid:
 def costs(scene: Scene) -> Grid:
     """Tabulate every figure of each variant, for one workload and load."""
     columns = _closed_loop_columns(scene) if scene.load == "closed" else _open_loop_columns()
-    if scene.has_targets:
-        if scene.rate:
-            columns += [_change_column(scene, st.P50), _change_column(scene, st.P99)]
+    if scene.has_targets and scene.rate:
+        columns += [_change_column(scene, st.P50), _change_column(scene, st.P99)]
+    if scene.has_targets and not any(row.role_cpu_us for row in scene.costs):
         columns.append(NO_CPU)
     else:
         columns += _cpu_columns(scene)
@@ -138,7 +138,8 @@ def _cpu_columns(scene: Scene) -> list[Column]:
     columns += [_role_column(role) for role in st.ROLES if role in measured_roles]
     if any(row.followers_cpu_us for row in scene.costs):
         columns.append(_FOLLOWERS)
-    columns.append(CORES)
+    if not scene.has_targets:
+        columns.append(CORES)
     return columns
 
 

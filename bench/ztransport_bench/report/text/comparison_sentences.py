@@ -38,8 +38,8 @@ class _Match(NamedTuple):
 def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.SERVER_CPU, st.P50)) -> list[str]:
     """Compare in-process TLS with plaintext, a proxy, a proxy pair and the edge, in words."""
     if sweep.has_targets:
-        # A target's CPU time is unknown, so its p99 is compared instead.
-        metrics = (st.P50, st.P99) if at_rate else ()
+        # If a target's CPU time is unknown, its p99 is compared instead.
+        metrics = (st.P50, st.P99) if at_rate and not sweep.has_cpu_times else at_rate
         return _describe_matches(sweep, _target_matches(sweep, metrics))
     return _describe_matches(sweep, _variant_matches(sweep, at_rate)) or [UNCOMPARED]
 

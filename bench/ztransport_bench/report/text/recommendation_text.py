@@ -260,10 +260,10 @@ def unchecked_first_hop(judged: Judged) -> Iterator[str]:
 
 
 def _targets_verdict(evidence: Evidence, load: str) -> str:
-    """Name the external endpoints that meet the budget. Their CPU use is unknown."""
+    """Name the external endpoints that meet the budget, and are not known to cost more."""
     names = []
     for point in evidence.points.values():
-        if point.variant not in evidence.able:
+        if point.variant not in evidence.choice.best:
             continue
         name = words.way(point.variant)
         if not math.isnan(point.p50_us):
@@ -272,7 +272,8 @@ def _targets_verdict(evidence: Evidence, load: str) -> str:
     if not names:
         return f"No target is shown to carry {load}."
     subject = "each" if len(names) > 1 else "it"
-    return f"Use {' or '.join(names)}: {subject} carries {load}."
+    cost = ", with the least CPU time" if evidence.choice.losers else ""
+    return f"Use {' or '.join(names)}: {subject} carries {load}{cost}."
 
 
 def _no_choice(judged: Judged, load: str) -> str:

@@ -29,7 +29,7 @@ ROLES = ("generator", "proxy", "gateway", "broker")
 CONNECT_S_MAX = 10.0
 CALL_S_MAX = 60.0
 """The timeout of a call to a Dask worker. The length of one measurement is added to it."""
-STARTS_USER_CODE = ("check_handler", "start_brokers")
+STARTS_USER_CODE = ("check_handler", "start_brokers", "check_client", "prepare")
 
 
 class Remote:

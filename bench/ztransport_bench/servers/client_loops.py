@@ -1,0 +1,82 @@
+"""What the load of the user's client needs of an event loop: tasks, input and a precise timer."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any
+
+import trio
+
+Start = Callable[..., None]
+"""Starts an async function, with its arguments, in a task."""
+
+_TFD_TIMER_ABSTIME = 1
+
+
+def tasks() -> AbstractAsyncContextManager[Start]:
+    """Open a group of tasks. Those that still run at its end are cancelled."""
+    return _asyncio_tasks() if asyncio._get_running_loop() else _trio_tasks()
+
+
+@asynccontextmanager
+async def _trio_tasks() -> AsyncIterator[Start]:
+    async with trio.open_nursery() as nursery:
+        yield nursery.start_soon
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def _asyncio_tasks() -> AsyncIterator[Start]:
+    running = set[asyncio.Task[None]]()
+
+    def start(function: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> None:
+        task = group.create_task(function(*arguments))
+        running.add(task)
+        task.add_done_callback(running.discard)
+
+    async with asyncio.TaskGroup() as group:
+        yield start
+        for task in running:
+            task.cancel()
+
+
+async def readable(descriptor: int) -> None:
+    """Wait until a file descriptor has input."""
+    loop = asyncio._get_running_loop()
+    if not loop:
+        await trio.lowlevel.wait_readable(descriptor)
+        return
+    has_input = asyncio.Event()
+    loop.add_reader(descriptor, has_input.set)
+    try:
+        await has_input.wait()
+    finally:
+        loop.remove_reader(descriptor)
+
+
+class Timer:
+    """A timerfd, for one task. The event loops round their own timers up to a millisecond."""
+
+    def __init__(self) -> None:
+        self._libc = ctypes.CDLL(None)  # `os` has these calls only from Python 3.13 on.
+        flags = os.O_NONBLOCK | os.O_CLOEXEC
+        self._descriptor: int = self._libc.timerfd_create(time.CLOCK_MONOTONIC, flags)
+        self._setting = (ctypes.c_long * 4)()  # struct itimerspec
+
+    async def until(self, at_ns: int) -> None:
+        """Wait until this time of `time.monotonic_ns`. Other tasks run even if it has passed."""
+        self._set(at_ns)
+        await readable(self._descriptor)
+
+    def expire(self) -> None:
+        """End the current wait."""
+        self._set(1)
+
+    def _set(self, at_ns: int) -> None:
+        self._setting[2], self._setting[3] = divmod(at_ns, 10**9)
+        self._libc.timerfd_settime(self._descriptor, _TFD_TIMER_ABSTIME, self._setting, None)

@@ -1,0 +1,231 @@
+"""One window of load by the user's client: starts its calls, and times them.
+
+In an open loop each call has its own task, and its latency counts from when it was due. So a call
+that waits delays no other, and a late start hides nothing.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+import random
+import time
+from array import array
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from time import monotonic_ns
+from typing import Any
+
+import numpy as np
+
+import ztransport as zt
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.record import histograms
+from ztransport_bench.servers import client_loops, servicer_host, start_up
+from ztransport_bench.servers.client_loops import Start, Timer
+
+SECOND_NS = 10**9
+UNSENT_NS = 2 * SECOND_NS
+UNANSWERED_NS = 5 * SECOND_NS
+"""How long after its end a window still starts overdue calls, and then waits for the last ones."""
+TICK_NS = 2_000_000
+"""How often a closed loop, or an open one at its limit of calls in flight, looks at the clock."""
+BURST = 64
+"""After this many overdue calls were started, they get to run."""
+PROBE_CALLS = 3
+NO_CALL = "it must return or yield an async function, which gets a call's number"
+
+
+class Window:
+    """Makes calls for some seconds. `spec` is a request in the load generator's format."""
+
+    def __init__(
+        self,
+        call: Callable[[int], object],
+        numbers: Iterator[int],
+        timer: Timer,
+        spec: Mapping[str, Any],
+        seconds: float,
+    ) -> None:
+        self._call = call
+        self._numbers = numbers
+        self._timer = timer
+        self._spec = spec
+        self._length_ns = int(seconds * SECOND_NS)
+        self._is_open = spec["load"]["mode"] == "open"
+        self._times_ns = array("q")
+        """For each completed call: when it was due, began and ended."""
+        self._counts = dict.fromkeys(("sent", "rejected", "shed", "in_flight_capped"), 0)
+        self._errors = Counter[str]()
+        self._first_error: tuple[str, str] | None = None
+        self._awaited: dict[int, object] = {}
+        self._tasks = 0
+        self._is_draining = False
+        self._last_end_ns = self._silent_ns = self._overdue_ns = 0
+
+    async def run(self, on_stuck: Callable[[str], None]) -> None:
+        """Make the calls. Raises what one of them raises, unless that is a `zt.Error`.
+
+        If calls are given up and none has ended for seconds, `on_stuck` learns where one waits.
+        """
+        self._begun_ns = monotonic_ns()
+        end_ns = self._begun_ns + self._length_ns
+        runnable_s = _runnable_s()
+        async with client_loops.tasks() as start:
+            await (self._pace(start, end_ns) if self._is_open else self._repeat(start, end_ns))
+            # Either measure misses something: a blocking call, or many short ones.
+            busy_ns = max((_runnable_s() - runnable_s) * SECOND_NS, self._overdue_ns)
+            self._busy_share = min(1.0, busy_ns / (monotonic_ns() - self._begun_ns))
+            await self._drain(start, end_ns)
+            self._seconds = (monotonic_ns() - self._begun_ns) / SECOND_NS
+            if self._tasks and monotonic_ns() - self._last_end_ns > UNANSWERED_NS / 2:
+                on_stuck(start_up.waiting_place(next(iter(self._awaited.values()), None)))
+
+    async def _wait(self, until_ns: int) -> None:
+        """Wait, and note for how much longer the client kept the event loop to itself."""
+        until_ns = max(until_ns, monotonic_ns())
+        await self._timer.until(until_ns)
+        self._overdue_ns += monotonic_ns() - until_ns
+
+    def _due_times(self, end_ns: int) -> Iterator[int]:
+        load = self._spec["load"]
+        # The length is part of the seed, so that a warm-up has other arrivals than its window.
+        chance = random.Random(f"{load['seed']} {self._length_ns}")
+        due_ns = self._begun_ns
+        while (due_ns := due_ns + int(SECOND_NS * chance.expovariate(load["rate"]))) < end_ns:
+            yield due_ns
+
+    async def _pace(self, start: Start, end_ns: int) -> None:
+        limit = self._spec["in_flight_max"]
+        due_times = self._due_times(end_ns)
+        burst = 0
+        for due_ns in due_times:
+            burst += 1
+            if due_ns > monotonic_ns() or burst > BURST:
+                burst = 0
+                await self._wait(due_ns)
+            self._counts["in_flight_capped"] += self._tasks >= limit
+            while self._tasks >= limit and monotonic_ns() < end_ns + UNSENT_NS:
+                await self._wait(monotonic_ns() + TICK_NS)
+            if monotonic_ns() >= end_ns + UNSENT_NS:
+                self._errors["Unsent"] = 1 + sum(1 for _ in due_times)
+                return
+            self._counts["sent"] += 1
+            self._tasks += 1
+            start(self._call_once, due_ns)
+        await self._wait(end_ns)
+
+    async def _repeat(self, start: Start, end_ns: int) -> None:
+        self._tasks = self._spec["window"] * self._spec["connections"]
+        for _ in range(self._tasks):
+            start(self._call_until, end_ns)
+        while self._tasks and monotonic_ns() < end_ns:
+            await self._wait(min(end_ns, monotonic_ns() + TICK_NS))
+
+    async def _drain(self, start: Start, end_ns: int) -> None:
+        """Wait for the last calls. If they are late, a few more show whether the server pauses."""
+        self._is_draining = True
+        if self._tasks and (after_s := self._spec["probe_after_s"]):
+            await self._timer.until(end_ns + int(after_s * SECOND_NS))
+            if self._tasks:
+                await self._probe(start)
+        if self._tasks:
+            await self._timer.until(monotonic_ns() + UNANSWERED_NS)
+        self._errors["Unanswered"] += self._tasks
+
+    async def _probe(self, start: Start) -> None:
+        probed_ns = monotonic_ns()
+        for _ in range(PROBE_CALLS):
+            start(self._attempt)
+        while self._last_end_ns < probed_ns and monotonic_ns() < probed_ns + UNANSWERED_NS:
+            await self._timer.until(monotonic_ns() + TICK_NS)
+        self._silent_ns = monotonic_ns() - probed_ns
+
+    async def _call_once(self, due_ns: int) -> None:
+        await self._time_call(due_ns)
+        self._end_task()
+
+    async def _call_until(self, end_ns: int) -> None:
+        calls_max = self._spec["calls_max"] or math.inf
+        while (now_ns := monotonic_ns()) < end_ns and self._counts["sent"] < calls_max:
+            self._counts["sent"] += 1
+            await self._time_call(now_ns)
+        self._end_task()
+
+    def _end_task(self) -> None:
+        self._tasks -= 1
+        if self._is_draining and not self._tasks:
+            self._timer.expire()
+
+    async def _time_call(self, due_ns: int) -> None:
+        begun_ns = monotonic_ns()
+        error = await self._attempt()
+        if isinstance(error, zt.Rejected | zt.Overloaded):
+            self._counts["rejected"] += 1
+            self._counts["shed"] += isinstance(error, zt.Overloaded)
+        elif error is not None:
+            self._errors[type(error).__name__] += 1
+            self._first_error = self._first_error or (type(error).__name__, str(error))
+            return
+        self._times_ns.extend((due_ns, begun_ns, self._last_end_ns))
+
+    async def _attempt(self) -> zt.Error | None:
+        """Make one call, and return its error."""
+        number = next(self._numbers)
+        try:
+            self._awaited[number] = awaited = self._call(number)
+            if not inspect.isawaitable(awaited):
+                raise BenchError(NO_CALL)  # noqa: TRY301
+            await awaited
+        except Exception as raised:
+            errors = list(servicer_host.leaves(raised))  # A call may have tasks of its own.
+            if not all(isinstance(error, zt.Error) for error in errors):
+                raise
+            return next(error for error in errors if isinstance(error, zt.Error))
+        finally:
+            self._awaited.pop(number, None)
+            self._last_end_ns = monotonic_ns()
+        return None
+
+    def result(self) -> dict[str, Any]:
+        """Return the load generator's report of the window, but for what only the node knows."""
+        due, begun, ended = np.array(self._times_ns, np.int64).reshape(-1, 3).T
+        latencies = {"response": ended - due, "service": ended - begun, "send_delay": begun - due}
+        return {
+            **self._counts,
+            "completed": len(due),
+            "errors": dict(+self._errors),
+            "statuses": {},
+            "first_error": self._first_error,
+            "seconds": self._seconds,
+            "busy_share": self._busy_share,
+            "silent_s": self._silent_ns / SECOND_NS,
+            "in_flight_mean": float(latencies["service"].sum()) / SECOND_NS / self._seconds,
+            "per_second": self._per_second(due, latencies["response"]),
+            "histograms": {
+                kind: histograms.encoded(histograms.Histogram.of(ns)) if len(ns) else None
+                for kind, ns in latencies.items()
+            },
+        }
+
+    def _per_second(self, due_ns: Any, latencies_ns: Any) -> list[dict[str, float | None]]:
+        if not self._is_open or self._length_ns <= SECOND_NS:
+            return []
+        order = np.argsort(due_ns)
+        borders_ns = self._begun_ns + np.arange(SECOND_NS, self._length_ns, SECOND_NS)
+        seconds = np.split(latencies_ns[order] / 1e3, np.searchsorted(due_ns[order], borders_ns))
+        return [_describe_second(latencies_us) for latencies_us in seconds]
+
+
+def _describe_second(latencies_us: Any) -> dict[str, float | None]:
+    second: dict[str, float | None] = {"count": len(latencies_us)}
+    for name, share in (("p50_us", 0.5), ("p99_us", 0.99), ("slowest_us", 1)):
+        second[name] = None
+        if len(latencies_us):
+            second[name] = float(np.quantile(latencies_us, share, method="inverted_cdf"))
+    return second
+
+
+def _runnable_s() -> float:
+    """Return for how long this thread has run, or waited for a core."""
+    return time.thread_time() + time.monotonic() - start_up.quiet_clock()

@@ -1,0 +1,177 @@
+"""Controls the processes of the user's client on one host: one for each variant.
+
+Variants share no process, because a client may keep its connections in global variables.
+"""
+
+from __future__ import annotations
+
+import pickle
+import sys
+import time
+from collections.abc import Mapping
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from ztransport_bench.host.errors import BenchError, ClientError
+from ztransport_bench.host.processes import Role
+from ztransport_bench.plan.handler import Handler
+from ztransport_bench.plan.variants import Variant
+from ztransport_bench.record import histograms
+from ztransport_bench.servers import client_process, start_up
+from ztransport_bench.testbed import preflight
+from ztransport_bench.testbed.load_generator import Generator, Result
+from ztransport_bench.testbed.stack import VARIANT_VARIABLE
+
+TRIAL_CALLS = 3
+IDLE_CALLS_MAX = 100
+"""A client may answer some calls from a cache, but not this many in a row."""
+NO_TRAFFIC = "its calls never reach the server: send on the peers that connect() returns"
+
+Line = Mapping[str, Any]
+
+
+class Client(Generator):
+    """One process of the user's client. Whatever goes wrong in it raises ClientError."""
+
+    def __init__(self, handler: Handler, role: Role) -> None:
+        super().__init__(role)
+        self._handler = handler
+        self._idle_calls = 0
+        self.facts: Result = {}
+        """The fields of the `Handler` that the process has found out."""
+        self.wrong_loop: str | None = None
+        """The guessed event loop, if the client's error points to the other one."""
+        self.is_busy = False
+        self.has_failed = False
+
+    def prepare(self, line: Line) -> None:
+        """Begin a measurement. The first one sets up the client."""
+        self.is_busy = True
+        super().prepare(line)
+        if not self.facts:
+            self.facts = self._answer(start_up.wait_s(self._handler))
+
+    def result(self) -> Result:
+        """Fetch the result of the measurement that has just ended."""
+        result = super().result()
+        self.is_busy = False
+        self._idle_calls = 0 if result["has_traffic"] else self._idle_calls + result["completed"]
+        if self._idle_calls >= IDLE_CALLS_MAX:
+            raise self._failure(NO_TRAFFIC)
+        return result
+
+    def _answer(self, seconds_max: float) -> Result:
+        try:
+            message = super()._answer(seconds_max)
+        except BenchError as error:
+            cause = self.role.ended or "blocks its event loop"
+            raise self._failure(f"it {cause} ({error})") from None
+        if message["event"] == "failed":
+            self.wrong_loop = message["wrong_loop"]
+            raise self._failure(message["error"])
+        return message
+
+    def _failure(self, cause: str) -> ClientError:
+        self.has_failed = True
+        return ClientError(f"{self._handler.title} failed: {cause}")
+
+    def tried(self, line: Line) -> Handler:
+        """Make a few calls, and return the handler with its event loop, hashes and timing."""
+        begun = time.monotonic()
+        self.prepare({**line, "calls_max": TRIAL_CALLS})
+        start_s = time.monotonic() - begun
+        result = self._finish()
+        times = histograms.decoded(result, "service")
+        if times is None:
+            name, text = result["first_error"] or ("its request got no reply", "see the server")
+            raise self._failure(f"{name}: {text}")
+        if not result["has_traffic"]:
+            self.prepare({**line, "calls_max": IDLE_CALLS_MAX})
+            if not self._finish()["has_traffic"]:
+                raise self._failure(NO_TRAFFIC)
+        call_s = times.value_at(0) / 1e9
+        busy_s = min(call_s, result["cpu_s"] / result["sent"])
+        facts = {name: self.facts[name] for name in ("loop", "code", "own_code")}
+        return replace(
+            self._handler, **facts, start_s=start_s, busy_s=busy_s, waits_s=call_s - busy_s
+        )
+
+    def _finish(self) -> Result:
+        self.wait_ready()
+        self.go()
+        self.wait_end()
+        return self.result()
+
+    def begin_to_close(self) -> None:
+        """Let the client run its exit code, or kill it in the middle of a window."""
+        if self.is_busy:
+            self.role.abort()
+        else:
+            self.role.tell(None)
+            self.role.terminate()
+
+
+class Clients:
+    """The running clients of one host. Each starts with its variant's first window."""
+
+    def __init__(self, handler: Handler, folder: Path) -> None:
+        """Copy the client's module into `folder`. Raises OSError."""
+        self._handler = handler
+        self._paths = preflight.shipped(handler, folder).paths
+        self._folder = folder
+        self._running: dict[str, Client] = {}
+
+    def of(self, variant: Variant, core: int) -> Client:
+        """Return a variant's client, which is started if necessary. Raises OSError."""
+        if variant.key not in self._running:
+            job = self._folder / "client-job"
+            limit_s = start_up.limit_s(self._handler)
+            job.write_bytes(pickle.dumps((replace(self._handler, paths=self._paths), limit_s)))
+            role = Role(
+                "its process",
+                [sys.executable, "-m", client_process.__name__, str(job)],
+                self._folder / f"{variant.key.replace(':', '-')}-client.log",
+                core=core,
+                variables={VARIANT_VARIABLE: variant.side},
+            )
+            self._running[variant.key] = Client(self._handler, role)
+        return self._running[variant.key]
+
+    def tried(self, variant: Variant, core: int, line: Line) -> Handler:
+        """Try the client, and again under the other event loop if its error points to that."""
+        client = self.of(variant, core)
+        try:
+            return client.tried(line)
+        except ClientError:
+            if not client.wrong_loop:
+                raise
+        self.stop(variant)
+        other_loop = "asyncio" if client.wrong_loop == "trio" else "trio"
+        self._handler = replace(self._handler, loop=other_loop)
+        return self.of(variant, core).tried(line)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a client that has not been stopped since has failed."""
+        return any(client.has_failed for client in self._running.values())
+
+    def stop(self, variant: Variant) -> None:
+        """End a variant's client, if it runs."""
+        self._stop([variant.key] if variant.key in self._running else [])
+
+    def stop_busy(self) -> None:
+        """End the clients whose window was broken off."""
+        self._stop([key for key, client in self._running.items() if client.is_busy])
+
+    def stop_all(self) -> None:
+        """End all clients. That comes before their servers' end, or their streams would raise."""
+        self._stop(list(self._running))
+
+    def _stop(self, keys: list[str]) -> None:
+        with ExitStack() as closing:
+            for key in keys:
+                client = self._running.pop(key)
+                closing.callback(client.close)
+                client.begin_to_close()

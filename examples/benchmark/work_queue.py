@@ -1,0 +1,1 @@
+../work_queue.py

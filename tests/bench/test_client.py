@@ -1,0 +1,263 @@
+"""`--client`: the user's code as the load. `pid=`: the CPU time of a running deployment."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import ztransport_bench
+from ztransport_bench.host.errors import BenchError, ClientError
+from ztransport_bench.plan.settings import Settings, profile_of, read
+from ztransport_bench.testbed import client_trial
+from ztransport_bench.testbed.deployment import Deployment
+from ztransport_bench.testbed.hosts import Hosts
+
+SHORT = {"blocks": 1, "seconds": 0.4, "in_flight": 4, "rate": 200}
+CODE = """
+import asyncio, contextlib, os, sys, time, trio, ztransport as zt
+
+def compute(seconds):
+    end = time.thread_time() + seconds
+    while time.thread_time() < end:
+        pass
+
+def setup(node):
+    node.handle("get", lambda message: b"")
+    node.handle("work", lambda message: compute(0.002))
+    node.handle("pause", lambda message: time.sleep(max(0, 0.3 - time.monotonic() % 1)))
+
+    @node.handle("call back")
+    async def call_back(message):
+        with contextlib.suppress(zt.Error):
+            await message.peer.request("job", b"")
+
+    @node.handle("order")
+    def order(message):
+        if int(message.payload) % 2:
+            raise zt.Rejected(404, "sold out")
+
+async def on_trio(node, connect):
+    peer = await connect()
+    async def call(number):
+        await trio.sleep(0.005)
+        await peer.request("order", b"%d" % number)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.sleep_forever)
+        yield call
+        open(f"closed-{os.environ['BENCH_VARIANT']}", "w").close()
+
+async def on_asyncio(node, connect):
+    peer = await connect()
+    async def call(number):
+        await asyncio.sleep(0.005)
+        await peer.request("order", b"%d" % number)
+    yield call
+    open(f"closed-{os.environ['BENCH_VARIANT']}", "w").close()
+
+async def works(node, connect):
+    peer = await connect()
+    return lambda number: peer.request("work", b"")
+
+async def one_at_a_time(node, connect):
+    peer, lock = await connect(), trio.Lock()
+    async def call(number):
+        async with lock:
+            await peer.request("pause", b"")
+    return call
+
+async def blocks(node, connect):
+    peer = await connect()
+    async def call(number):
+        time.sleep(0.004)
+        await peer.request("get", b"")
+    return call
+
+async def raises_later(node, connect):
+    peer = await connect()
+    async def call(number):
+        assert number < 50, "planted fault"
+        await peer.request("get", b"")
+    return call
+
+async def hangs(node, connect):
+    peer = await connect()
+    async def call(number):
+        await peer.request("get", b"")
+        await trio.Event().wait()
+    return call
+
+async def worker_raises(node, connect):
+    peer = await connect()
+    node.handle("job", lambda message: 1 / 0)
+    return lambda number: peer.request("call back", b"")
+
+async def never_calls(node, connect):
+    await connect()
+    return lambda number: trio.sleep(0)
+
+async def calls_nothing_known(node, connect):
+    peer = await connect()
+    return lambda number: peer.request("unknown", b"")
+
+async def returns_nothing(node, connect):
+    pass
+
+async def exits(node, connect):
+    os._exit(7)
+
+async def serve():
+    async with zt.open_node("127.0.0.1:0", cluster="shop", node_id="shop", tls=None) as node:
+        setup(node)
+        print(node.address, flush=True)
+        await trio.lowlevel.wait_readable(sys.stdin)
+
+if __name__ == "__main__":
+    trio.run(serve)
+"""
+SUPERVISOR = "import subprocess, sys; subprocess.run([sys.executable, 'mine.py'])"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("mine.py").write_text(CODE)
+
+
+@pytest.fixture
+def shop():
+    """A supervisor whose child serves: its pid, and the URL."""
+    command = [sys.executable, "-c", SUPERVISOR]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        yield process.pid, f"zt://{process.stdout.readline().decode().strip()}?cluster=shop"
+
+
+def measure(client, **settings):
+    settings = SHORT | {"servicer": "mine:setup", "variant": "tls"} | settings
+    return ztransport_bench.measure(client=f"mine:{client}", **settings)
+
+
+def at_rate(runs, rate=200):
+    return [row for row in ztransport_bench.results(runs) if row["offered_rate"] == rate]
+
+
+def tried(client):
+    hosts = Hosts.local()
+    profile = profile_of(Settings(servicer="mine:setup", client=f"mine:{client}"))
+    return client_trial.tried(hosts.checked(profile), hosts).custom.client
+
+
+def bench(*words):
+    command = [sys.executable, "-m", "ztransport", "bench", *words]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    return done.returncode, " ".join((done.stdout + done.stderr).split())
+
+
+@pytest.mark.parametrize(("loop", "pattern"), [("trio", "request"), ("asyncio", "cluster")])
+def test_a_call_is_timed_until_it_returns_and_a_rejection_is_a_reply(loop, pattern):
+    runs = measure(f"on_{loop}", pattern=pattern)
+    (row,) = at_rate(runs)
+    assert row["p50_us"] >= 5_000
+    assert (row["failed"], row["rejected"] / row["offered"]) == (0, pytest.approx(0.5, abs=0.1))
+    both_us = row["client_cpu_us_per_message"] + row["server_cpu_us_per_message"]
+    assert both_us == pytest.approx(row["cpu_us_per_message"], rel=0.2)
+    assert "The load generator is your client" in " ".join(
+        str(ztransport_bench.answer(runs)).split()
+    )
+    assert Path("closed-tls").exists()
+
+
+def test_a_pause_counts_for_every_call_that_was_due():
+    (row,) = at_rate(measure("one_at_a_time", in_flight=1, seconds=2.5))
+    assert row["unbroken_p99_us"] > 240_000
+
+
+def test_a_client_that_cannot_keep_up_is_named_and_the_check_cannot_tell():
+    options = "--variant=tls --rate=500 --p99=100ms --in-flight=8 --blocks=1 --seconds=1 --check"
+    code, text = bench("run", "--servicer=mine:setup", "--client=mine:blocks", *options.split())
+    assert (code, "The limit was your client, mine:blocks" in text) == (3, True), text
+
+
+@pytest.mark.parametrize(
+    ("client", "cause"),
+    [
+        ("hangs", r"(?s)a call did not return within 5 s.*trio.Event\(\).wait"),
+        ("worker_raises", "ZeroDivisionError"),
+        ("never_calls", "its calls never reach the server"),
+        ("calls_nothing_known", "NoHandler"),
+        ("returns_nothing", "it must return or yield an async function"),
+        ("exits", "it ended with status 7"),
+        ("missing", "mine has no missing"),
+    ],
+)
+def test_the_trial_names_a_faulty_client(client, cause):
+    with pytest.raises(ClientError, match=cause) as raised:
+        tried(client)
+    assert str(raised.value).startswith(f"--client mine:{client} failed: ")
+
+
+def test_an_exception_after_the_trial_stops_the_run():
+    with pytest.raises(ClientError, match="AssertionError: planted fault"):
+        measure("raises_later")
+
+
+def test_a_client_is_the_same_until_its_own_code_changes():
+    first = tried("on_asyncio")
+    assert (first.loop, first.busy_s + first.waits_s >= 0.005) == ("asyncio", True)
+    Path("mine.py").write_text(CODE.replace("sold out", "none is left"))
+    assert tried("on_asyncio").own_code == first.own_code
+    Path("mine.py").write_text(CODE.replace("asyncio.sleep(0.005)", "asyncio.sleep(0)"))
+    assert tried("on_asyncio").own_code != first.own_code
+
+
+def test_a_targets_cpu_time_needs_its_pid_and_compare_needs_one_client(shop):
+    pid, url = shop
+    settings = {"blocks": 1, "seconds": 0.5, "rate": 100}
+    targets = {"known": {"url": url, "pid": [pid]}, "unknown": url}
+    runs = ztransport_bench.measure(target=targets, client="mine:works", directory="a", **settings)
+    known, unknown = at_rate(runs, 100)
+    assert 1_900 < known["server_cpu_us_per_message"] < 4_000
+    assert (unknown["server_cpu_us_per_message"], unknown["cpu_us_per_message"]) == (None, None)
+    assert unknown["client_cpu_us_per_message"] > 0
+
+    ztransport_bench.measure(target=targets, method="work", directory="b", **settings)
+    code, text = bench("compare", "a", "b", "--threshold=10")
+    assert (code, "A has the client mine:works and B has the built-in" in text) == (3, True), text
+
+
+def test_a_process_that_ends_spoils_its_window_and_a_named_one_all_later_ones():
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        deployment = Deployment([process.pid])
+        deployment.watch()
+        assert deployment.ended() is None
+    for _ in range(2):
+        assert deployment.ended() == f"a process of the target ended: pid {process.pid}"
+        deployment.watch()
+
+
+@pytest.mark.parametrize(
+    ("settings", "error"),
+    [
+        ({"client": "mine:works"}, "give --servicer or --target"),
+        ({"client": "mine:works", "servicer": "mine:setup", "size": 8}, "takes no --size"),
+        ({"client": "mine:works", "servicer": "mine:setup", "pattern": "publish"}, "choose among"),
+        ({"client": "mine:works", "target": "a=zt://[::1]:1?cluster=a&metadata.a=b"}, "metadata"),
+        ({"target": "a=zt://[::1]:1?cluster=a&pid=web"}, "must be process ids"),
+        ({"target": "a=zt://[::1]:1?cluster=a&pid=99999999"}, "no running process"),
+        (
+            {"target": {"a": {"url": "zt://[::1]:1?cluster=a", "pid": os.getpid()}}},
+            "this benchmark",
+        ),
+    ],
+)
+def test_settings_that_cannot_work_are_refused(settings, error):
+    with pytest.raises(BenchError, match=error):
+        profile_of(Settings(rate=100, **settings))
+
+
+def test_a_client_from_the_command_line_leaves_the_files_servicer_where_it_is():
+    Path("sub").mkdir()
+    Path("sub/run.toml").write_text('servicer = "theirs:setup"\nclient = "theirs:client"')
+    work = profile_of(read(Path("sub/run.toml")).changed({"client": "mine:works"})).custom
+    assert (work.handler.paths, work.client.paths) == ((f"{Path.cwd()}/sub",), (str(Path.cwd()),))
