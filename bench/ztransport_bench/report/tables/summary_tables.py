@@ -79,7 +79,7 @@ def by_variant(sweep: Sweep, closed: Sequence[Scene], is_ready: IsReady = always
     if any(column.metric == st.SERVER_CPU for column in columns):
         proxies = ", with the proxies" if any(map(words.proxy, variants)) else ""
         remarks.append(f"Server CPU is per {sweep.singular_noun}{proxies}.")
-        if sweep.has_targets:
+        if sweep.has_targets and sweep.has_cpu_times:
             remarks.append("It includes the work for other clients.")
     if sweep.client:
         remarks += _client_cpu_remark(sweep, variants)
