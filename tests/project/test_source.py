@@ -55,10 +55,10 @@ def test_every_protocol_clause_has_a_test_named_after_it(letter):
     assert stated == tested
 
 
-def test_a_test_that_expects_an_error_names_its_class():
+def test_a_test_that_expects_an_error_names_its_class_or_its_text():
     """Any error would do for the base class, even the timeout of a call that was never answered."""
     pattern = re.compile(
-        r"raises\((\w+\.)*(Error|Exception|BaseException)\b.*\):( +#.*)?$", re.MULTILINE
+        r"raises\((\w+\.)*(Error|Exception|BaseException)\b(?!, match=).*\):( +#.*)?$", re.MULTILINE
     )
     texts = tree.texts(".py").items()
     own = re.compile(r"tests/(?!compat/programs/)")  # These are written as users write them.

@@ -122,7 +122,7 @@ async def test_a_removed_peers_stream_ends_although_reloads_go_on(authority):
             await server.trust(create_authority("other"))
             await trio.sleep(0.25)
         assert trio.current_time() - began >= DELAY_SECONDS
-        with pytest.raises(zt.Error):
+        with pytest.raises(zt.ShuttingDown):
             await anext(stream)
 
 
