@@ -303,7 +303,9 @@ class Source:
         except INTERRUPTED as error:
             if await self.server._closes_within(PAUSE_SECONDS_MIN):
                 raise
-            self._note_failure(metadata().get("partition", b""), error)
+            # A query runs beside partition 0's attempt, which reports the same outage.
+            if not wire.is_partitions_query(refused := metadata()):
+                self._note_failure(refused.get("partition", b""), error)
         on_failure()
         while True:
             is_closed = await self.server._closes_within(self.jittered_pause())
