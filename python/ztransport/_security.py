@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, Self, TypeAlias, get_args
 from ztransport._checks import as_names, check_flag
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import check_path, read_secret
+from ztransport._types import public
 from ztransport._ztransport import Material
 from ztransport.config import Accept, Dial, check_choice, check_several
 
@@ -52,6 +53,7 @@ class Unstated(str):
 _NO_CLIENT_AUTH: Final[Any] = Unstated("none")
 
 
+@public("ztransport")
 @dataclass(frozen=True, kw_only=True)
 class TLSConfig:
     """Certificates, key and trust of a node, from files, from bytes, or fetched at run time.
@@ -372,6 +374,7 @@ def _first_line(path: Path) -> bytes:
     return password
 
 
+@public("ztransport")
 @dataclass(frozen=True)
 class Identity:
     """The names in a peer's verified certificate."""
@@ -384,6 +387,7 @@ class Identity:
     """IP addresses."""
 
 
+@public("ztransport")
 @dataclass(frozen=True)
 class TLSSession:
     """The negotiated parameters of a TLS connection."""

@@ -17,6 +17,7 @@ from ztransport._errors import ConfigurationError
 from ztransport._formats.files import check_path
 from ztransport._formats.spring import Properties, variable
 from ztransport._security import TLSConfig
+from ztransport._types import public
 from ztransport.config import CLUSTER_RANGES, ClusterSettings
 
 Role = Literal["broker", "gateway"]
@@ -101,6 +102,7 @@ _ISO_DURATION = re.compile(
 _logger = logging.getLogger("ztransport")
 
 
+@public("ztransport")
 def zeebe_security(
     path: str | PathLike[str] | None,
     role: Role = "broker",
@@ -126,6 +128,7 @@ def zeebe_security(
     return ZeebeConfig(path, role, environ, base_dir).security()
 
 
+@public("ztransport")
 def zeebe_membership(
     path: str | PathLike[str] | None,
     role: Role = "broker",

@@ -21,6 +21,7 @@ from ztransport._cluster.views import ClusterStatistics, Member, MemberEvent, Ro
 from ztransport._core.node import Node
 from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
+from ztransport._types import public
 from ztransport._ztransport import Notifier
 
 LEAVE_TIMEOUT_SECONDS: Final = 5.0
@@ -118,6 +119,7 @@ class Roster:
                 reader._note(None, member)
 
 
+@public("ztransport")
 class MemberEvents:
     """An asynchronous iterator over changes of other members.
 
@@ -208,6 +210,7 @@ def changes(before: Member | None, now: Member) -> tuple[MemberEvent, ...]:
     return ()
 
 
+@public("ztransport")
 class KeyRotation(ABC):
     """A key rotation that was started on this member.
 
@@ -229,6 +232,7 @@ class KeyRotation(ABC):
         """Wait until all members have the new key and the old one is discarded."""
 
 
+@public("ztransport")
 class Cluster(ABC):
     """This node's membership of a cluster."""
 

@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 from ztransport import _ztransport
 from ztransport._errors import ProtocolError
+from ztransport._types import public
 
 BROKER_INFO: Final = "brokerInfo"
 """The name of the member property in which a Zeebe broker publishes its `BrokerInfo`."""
@@ -20,6 +21,7 @@ PartitionHealth = Literal["healthy", "unhealthy", "dead", "unknown"]
 """A partition's health on a broker; ``unknown`` is a value from a newer release."""
 
 
+@public("ztransport")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerInfo:
     """The partitions, roles, terms and health of one broker, as in Zeebe's ``BrokerInfo``."""

@@ -8,6 +8,7 @@ from types import MappingProxyType
 from typing import Final, Literal
 
 from ztransport._cluster.broker_info import BrokerInfo, broker_info
+from ztransport._types import public
 
 MemberState = Literal["alive", "suspect", "dead", "left"]
 """A member's state. ``alive`` and ``suspect`` count as present."""
@@ -21,6 +22,7 @@ _OBSERVER_PROPERTY: Final = "zt/observer"
 """The reserved property that marks ``ztransport members``."""
 
 
+@public("ztransport")
 @dataclass(frozen=True, slots=True)
 class Member:
     """A member's entry in the local view."""
@@ -57,6 +59,7 @@ class Member:
         return broker_info(self.properties)
 
 
+@public("ztransport")
 @dataclass(frozen=True, slots=True)
 class MemberEvent:
     """A change of one member."""
@@ -67,6 +70,7 @@ class MemberEvent:
     """The member after the change."""
 
 
+@public("ztransport")
 @dataclass(frozen=True, slots=True)
 class RotationProgress:
     """The progress of a key rotation, as this member sees it."""
@@ -87,6 +91,7 @@ class RotationProgress:
     """
 
 
+@public("ztransport")
 @dataclass(frozen=True, slots=True)
 class ClusterStatistics:
     """Counters since the cluster was opened. Those that a protocol lacks stay 0."""

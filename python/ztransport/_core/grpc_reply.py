@@ -1,6 +1,9 @@
 """The reply of a gRPC server."""
 
+from ztransport._types import public
 
+
+@public("ztransport")
 class GrpcReply(bytes):
     """The reply that `Peer.request` returns from a gRPC server: bytes with response metadata.
 

@@ -6,9 +6,11 @@ from types import TracebackType
 from typing import Self
 
 from ztransport._core.stream import Batches
+from ztransport._types import public
 from ztransport._ztransport import Inbox, Message
 
 
+@public("ztransport")
 class Subscription(Inbox):
     """The one-way messages of one subject, from all peers.
 

@@ -26,7 +26,7 @@ from ztransport._group.pool import STOP_SECONDS, Pool
 from ztransport._group.sending import send_to_one, send_to_rest
 from ztransport._group.sources import first_dials, source_of
 from ztransport._group.statistics import GroupPeerStatistics
-from ztransport._types import Metadata, Payload
+from ztransport._types import Metadata, Payload, public
 from ztransport._ztransport import Tally, Waiter
 from ztransport.config import (
     DRAIN_TIMEOUT_SECONDS,
@@ -51,6 +51,7 @@ whole gRPC call.
 """
 
 
+@public("ztransport")
 class Group:
     """Interchangeable peers, with load balancing and failover. Create one with `open_group`.
 
@@ -524,6 +525,7 @@ def check_node(node: object, kind: type) -> None:
         raise ConfigurationError(f"a group needs an open node, not {node!r}: {remedy}")
 
 
+@public("ztransport")
 def open_group(
     node: Node,
     source: Sequence[str] | str | Cluster,

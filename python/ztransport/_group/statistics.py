@@ -5,7 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
+from ztransport._types import public
 
+
+@public("ztransport")
 @dataclass(frozen=True, slots=True)
 class GroupPeerStatistics:
     """The state of one peer of a group, and its counters since it entered the group."""

@@ -8,6 +8,7 @@ from typing import Final, Literal, TypeAlias
 
 import ztransport as zt
 from ztransport._errors import Rejected
+from ztransport._types import public
 
 CallerKind = Literal["client", "user", "anonymous"]
 """Whether the caller is a program, a person, or unknown."""
@@ -30,6 +31,7 @@ CALLER_ORIGIN: Final = "caller-origin"
 """The header that tells equal names apart: the caller's source, or ``token:`` and its issuer."""
 
 
+@public("ztransport.edge")
 @dataclass(frozen=True, slots=True)
 class Caller:
     """The identity on whose behalf a call is made."""
@@ -69,6 +71,7 @@ ANONYMOUS: Final = Caller("", "anonymous", "none")
 """A caller without credentials."""
 
 
+@public("ztransport.edge")
 @dataclass(slots=True, eq=False)
 class Call:
     """One client call. An interceptor may change its fields for the interceptors after it."""

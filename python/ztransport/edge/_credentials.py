@@ -15,6 +15,7 @@ import trio
 
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._security import Identity
+from ztransport._types import public
 from ztransport.edge._calls import Caller
 from ztransport.grpc import Status
 
@@ -24,6 +25,7 @@ REMEMBERED_MAX: Final = 8_192
 Value = TypeVar("Value")
 
 
+@public("ztransport.edge.authentication")
 @dataclass(frozen=True, slots=True)
 class ClientCertificate:
     """A client's verified certificate."""
@@ -38,6 +40,7 @@ class ClientCertificate:
     """The certificate's expiry, in seconds since 1970."""
 
 
+@public("ztransport.edge.authentication")
 @dataclass(slots=True, eq=False)
 class Shown:
     """The credentials that a client presents with one call."""
@@ -55,6 +58,7 @@ class Shown:
     """
 
 
+@public("ztransport.edge.authentication")
 class Proven(NamedTuple):
     """The result of a successful authentication: the caller, and how long that stays valid."""
 
@@ -103,6 +107,7 @@ def thumbprint_of(der: bytes) -> str:
     return base64.urlsafe_b64encode(hashlib.sha256(der).digest()).rstrip(b"=").decode()
 
 
+@public("ztransport.edge.authentication")
 class Remembered(Generic[Value]):
     """An LRU cache with expiry, keyed by ``authorization`` header.
 
@@ -136,6 +141,7 @@ class Remembered(Generic[Value]):
         self._found.pop(hashlib.sha256(header).digest(), None)
 
 
+@public("ztransport.edge.authentication")
 def refused(text: str) -> Rejected:
     """Return the error for invalid credentials: the client needs new ones."""
     return Rejected(Status.UNAUTHENTICATED, text)

@@ -20,6 +20,7 @@ from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
 from ztransport._core.redial import Backoff
 from ztransport._security import TLSConfig, for_both_sides
+from ztransport._types import public
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.gateway._lanes import GatewayLanes
 from ztransport.gateway._names import Names
@@ -78,6 +79,7 @@ def _unreachable_at(address: str) -> zt.Error:
     return zt.ConnectFailed(f"the broker at {address}{refusals.UNREACHABLE}").passed_on()
 
 
+@public("ztransport.gateway")
 class Gateway:
     """Routes the calls that a node receives to brokers. Create one with `open_gateway`."""
 
@@ -323,6 +325,7 @@ class _Upstream:
             await self.peer.aclose()
 
 
+@public("ztransport.gateway")
 class Brokers:
     """The brokers behind a gateway: partition *p* is at number *p* modulo their count."""
 
@@ -505,6 +508,7 @@ def _is_standard(brokers: Brokers) -> bool:
     return all(getattr(brokers, one.__name__) == one.__get__(brokers) for one in _ROUTING)
 
 
+@public("ztransport.gateway")
 @asynccontextmanager
 async def open_brokers(
     addresses: Sequence[str],
@@ -532,6 +536,7 @@ async def _connect_until_closed(
         await brokers.stay_connected(number, task_status=task_status)
 
 
+@public("ztransport.gateway")
 @asynccontextmanager
 async def open_gateway(
     address: str | None,
@@ -590,6 +595,7 @@ async def open_gateway(
                 await gateway._wait_relays_ended(_COLLECT_SECONDS_MIN - drain_timeout)
 
 
+@public("ztransport.gateway")
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command ``ztransport gateway`` until it is stopped."""
     serving.run_command("gateway", arguments)

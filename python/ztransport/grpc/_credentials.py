@@ -8,6 +8,7 @@ from typing import Any
 
 from ztransport._errors import ConfigurationError
 from ztransport._security import TLSConfig
+from ztransport._types import public
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -20,6 +21,7 @@ class ServerCredentials(TLSConfig):
         return list(self._others)
 
 
+@public("ztransport.grpc")
 def ssl_server_credentials(
     private_key_certificate_chain_pairs: Iterable[tuple[bytes, bytes]],
     root_certificates: bytes | None = None,

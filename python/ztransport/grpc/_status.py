@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import enum
 
+from ztransport._types import public
 from ztransport._ztransport import grpc_status
 
 
+@public("ztransport.grpc")
 class Status(enum.IntEnum):
     """The gRPC status codes of a failed call (https://grpc.io/docs/guides/status-codes/).
 

@@ -13,6 +13,7 @@ from zlib import crc32
 
 import ztransport as zt
 from ztransport import Peer
+from ztransport._types import public
 from ztransport._ztransport import Notifier
 from ztransport.pubsub._lanes.calls import UNTRACED_REQUEST, Publish, cancel, through_peer
 from ztransport.pubsub._lanes.queues import Lanes
@@ -36,6 +37,7 @@ _logger = logging.getLogger("ztransport.pubsub")
 _from_bytes: Final = int.from_bytes
 
 
+@public("ztransport.pubsub")
 async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
     peer: zt.Peer | zt.Group,
     topic: str,
@@ -148,6 +150,7 @@ def _number(route: dict[str, bytes]) -> int:
     return crc32(route["key"]) if "key" in route else 0
 
 
+@public("ztransport.pubsub")
 class Delivery(NamedTuple):
     """A message of a topic."""
 
@@ -161,6 +164,7 @@ class Delivery(NamedTuple):
     """The point after this message, at which `subscribe` can resume all that it was reading."""
 
 
+@public("ztransport.pubsub")
 class Subscriber:
     """An asynchronous iterator of `Delivery`, which one task reads. Create one with `subscribe`."""
 
@@ -227,6 +231,7 @@ class Subscriber:
             self._left.notify()
 
 
+@public("ztransport.pubsub")
 @asynccontextmanager
 async def subscribe(
     peer: zt.Peer | zt.Group,

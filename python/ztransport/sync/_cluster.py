@@ -13,6 +13,7 @@ from ztransport._cluster import native as on_loop
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS
 from ztransport._cluster.native import ClusterProtocol, Sealing, Transport
 from ztransport._cluster.views import ClusterStatistics, Member, MemberEvent, RotationProgress
+from ztransport._types import public
 from ztransport.config import ClusterSettings
 from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._node import Node
@@ -32,6 +33,7 @@ async def _marked(is_handler: bool, wait: Callable[[], Awaitable[Result]]) -> Re
     return await wait()
 
 
+@public("ztransport.sync")
 class MemberEvents(Iterating[MemberEvent]):
     """An iterator over changes of other members, which ends when this member has left.
 
@@ -51,6 +53,7 @@ class MemberEvents(Iterating[MemberEvent]):
         return self._next(functools.partial(_marked, is_handler, self._take))
 
 
+@public("ztransport.sync")
 class KeyRotation(Handle[membership.KeyRotation]):
     """A key rotation that was started on this member. It proceeds in the background."""
 
@@ -77,6 +80,7 @@ class KeyRotation(Handle[membership.KeyRotation]):
         self._loop.run(_marked, _is_handler(self._handling), finished)
 
 
+@public("ztransport.sync")
 class Cluster(Opened[membership.Cluster]):
     """A node's membership of a cluster, until it is closed or its node is."""
 
@@ -131,6 +135,7 @@ class Cluster(Opened[membership.Cluster]):
         self._loop.log.flush()
 
 
+@public("ztransport.sync")
 def open_cluster(
     node: Node,
     *,

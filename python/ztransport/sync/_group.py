@@ -15,7 +15,7 @@ from ztransport._group.calls import frozen
 from ztransport._group.group import FOR_OPENING, check_node, key_bytes
 from ztransport._group.sending import send_to_rest
 from ztransport._group.statistics import GroupPeerStatistics
-from ztransport._types import Metadata, Payload
+from ztransport._types import Metadata, Payload, public
 from ztransport._ztransport import Tally
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, GroupProtocol, check_seconds
 from ztransport.sync._cluster import Cluster
@@ -25,6 +25,7 @@ from ztransport.sync._peer import Peer, Stream
 from ztransport.sync._proxy import Block, untraced
 
 
+@public("ztransport.sync")
 class Group(Block[awaited.Group]):
     """Interchangeable peers, with load balancing and failover. Threads may share it.
 
@@ -391,6 +392,7 @@ class Group(Block[awaited.Group]):
         return Stream(inner, self._loop)
 
 
+@public("ztransport.sync")
 def open_group(
     node: Node,
     source: Sequence[str] | str | Cluster,

@@ -13,7 +13,7 @@ from ztransport._buffers import listed
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
 from ztransport._security import Identity, TLSSession
-from ztransport._types import Metadata, Payload
+from ztransport._types import Metadata, Payload, public
 from ztransport._ztransport import Engine, PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 from ztransport.statistics import PeerStatistics
@@ -33,6 +33,7 @@ def _at_once(engine: Engine, method: Callable[..., Any], *arguments: object) -> 
     return engine.call(method, *arguments) if is_plain else NotImplemented
 
 
+@public("ztransport.sync")
 class Reply(Handle[awaited.Reply]):
     """A deferred reply, to be sent once from any thread."""
 
@@ -77,6 +78,7 @@ class Reply(Handle[awaited.Reply]):
             self._loop.do(inner.fault, reason, text)
 
 
+@public("ztransport.sync")
 class Message(Handle[awaited.Message]):
     """A request or a one-way message, as a handler or a subscriber gets it."""
 
@@ -203,6 +205,7 @@ class Message(Handle[awaited.Message]):
             self._loop.do(forward, peer._inner, subject)
 
 
+@public("ztransport.sync")
 class Stream(StreamMethods):
     """A bidirectional stream. Each direction has its own flow control and end.
 
@@ -226,6 +229,7 @@ class Stream(StreamMethods):
         return Peer(self._inner.peer, self._loop)
 
 
+@public("ztransport.sync")
 class Peer(Block[awaited.Peer]):
     """The other side of a connection. Get one from `Node.connect` or `Message.peer`.
 

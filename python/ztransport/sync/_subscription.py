@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Self
 
 import ztransport as awaited
+from ztransport._types import public
 from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._peer import Message
 from ztransport.sync._proxy import Block
@@ -16,6 +17,7 @@ def _wrap_batch(batch: list[awaited.Message], loop: BackgroundLoop) -> list[Mess
     return [Message(message, loop) for message in batch]
 
 
+@public("ztransport.sync")
 class Subscription(Block[awaited.Subscription]):
     """The one-way messages of one subject, from all peers.
 

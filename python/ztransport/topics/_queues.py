@@ -22,6 +22,7 @@ import ztransport as zt
 from ztransport._broker import refusals, wire
 from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_exit, report_unseen
 from ztransport._broker.wire import Block
+from ztransport._types import public
 from ztransport.topics import _declarations, _memory
 from ztransport.topics._budget import Budget
 from ztransport.topics._history import History
@@ -55,6 +56,7 @@ _Key = TypeVar("_Key")
 _Watcher = Callable[[list[bytes]], object]
 
 
+@public("ztransport.topics")
 def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
     """Return the partition that the metadata selects, from 0 to ``partitions`` - 1.
 
@@ -69,6 +71,7 @@ def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
     return 0 if key is None else zlib.crc32(key) % partitions
 
 
+@public("ztransport.topics")
 class Partition:
     """The queue of one partition.
 
@@ -558,6 +561,7 @@ class _Topic:
         return self.users > 0 or not all(one.is_consumed for one in self.partitions)
 
 
+@public("ztransport.topics")
 class Topics:
     """All topics of a broker, each created on first use.
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from ztransport._broker.wire import Block
+from ztransport._types import public
 
 
+@public("ztransport.topics")
 @dataclass(eq=False, slots=True)
 class Subscription:
     """One subscriber's position in a partition."""

@@ -21,7 +21,7 @@ from ztransport._core.peer import InSpan, Peer
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
 from ztransport._group.group import Group
-from ztransport._types import Metadata, Payload
+from ztransport._types import Metadata, Payload, public
 from ztransport._ztransport import InThread, Message
 from ztransport.pubsub._lanes.calls import Publish
 from ztransport.pubsub._lanes.groups import GroupPublish
@@ -72,6 +72,7 @@ _replacing = threading.Lock()
 """Guards `_replaced`, because the event loops of several threads may each call `instrument`."""
 
 
+@public("ztransport.tracing")
 def instrument(tracer_provider: TracerProvider | None = None) -> None:
     """Trace the calls of all peers and groups, and the handlers that are registered from now on.
 
@@ -103,6 +104,7 @@ def _instrument(tracer: Tracer) -> None:
         _replace(Node, name, _handling(getattr(Node, name), tracer, is_by_prefix=is_by_prefix))
 
 
+@public("ztransport.tracing")
 def uninstrument() -> None:
     """Stop tracing calls. Handlers that were registered meanwhile stay traced."""
     with _replacing:

@@ -24,6 +24,7 @@ from typing import Any
 import ztransport as zt
 from ztransport._checks import check_flag
 from ztransport._formats.files import check_path
+from ztransport._types import public
 from ztransport.edge import zeebe
 from ztransport.edge._access import origins
 from ztransport.edge._access.grants import RESOURCE_LENGTH_MAX, Table
@@ -48,6 +49,7 @@ __all__ = ["ANYBODY", "Access", "Rule", "read"]
 _logger = logging.getLogger("ztransport.edge")
 
 
+@public("ztransport.edge")
 class Access:
     """An interceptor that admits what the rules allow.
 

@@ -14,6 +14,7 @@ from typing import Any, Final, get_args
 import ztransport as zt
 from ztransport._checks import as_names, as_text, check_flag, check_given
 from ztransport._formats.files import TABLE_BYTES_MAX, read_toml
+from ztransport._types import public
 from ztransport.config import check_choice
 from ztransport.edge import zeebe
 from ztransport.edge._calls import ANONYMOUS, Caller, Source
@@ -42,6 +43,7 @@ class _Omitted(str):
     __slots__ = ()
 
 
+@public("ztransport.edge")
 @dataclass(frozen=True, kw_only=True)
 class Rule:
     """Allows calls that match all of its fields. A lone string is one pattern."""

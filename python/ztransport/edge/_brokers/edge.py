@@ -37,7 +37,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._cluster.base import Cluster
 from ztransport._security import TLSConfig, for_both_sides
-from ztransport._types import Metadata
+from ztransport._types import Metadata, public
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.edge import zeebe
 from ztransport.edge._brokers.jobs import Jobs
@@ -89,6 +89,7 @@ class _Brokers(Route[tuple[zt.Peer, float]]):
         return broker.request(call.method, call.payload, timeout=timeout, metadata=metadata)
 
 
+@public("ztransport.edge")
 class Edge(Front):
     """An edge that forwards clients' calls to ztransport brokers; `open_edge` creates one."""
 
@@ -162,6 +163,7 @@ class Edge(Front):
         return found
 
 
+@public("ztransport.edge")
 @asynccontextmanager
 async def open_edge(
     address: str,

@@ -13,6 +13,7 @@ from ztransport import serving
 from ztransport._checks import as_names, check_flag
 from ztransport._core.health import HEALTH
 from ztransport._security import TLSConfig, for_both_sides
+from ztransport._types import public
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings, check_type
 from ztransport.edge import zeebe
 from ztransport.edge._access.rules import SEPARATE_TENANTS
@@ -28,6 +29,7 @@ from ztransport.grpc import Status
 _JOB_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.JOB_CALLS)
 
 
+@public("ztransport.edge")
 class UpstreamEdge(Front):
     """Forwards clients' calls to gRPC servers; `open_upstream_edge` makes one."""
 
@@ -129,6 +131,7 @@ def _unknown_job(call: Call, key: int, *, has_tenants: bool) -> zt.Rejected:
     )
 
 
+@public("ztransport.edge")
 @asynccontextmanager
 async def open_upstream_edge(
     address: str,

@@ -20,6 +20,7 @@ from ztransport import serving
 from ztransport._errors import ConfigurationError, Error, Rejected
 from ztransport._formats.files import check_path
 from ztransport._formats.updates import warn_if_readable
+from ztransport._types import public
 from ztransport._ztransport import audit_fields, audit_line
 from ztransport.config import check_choice, check_range
 from ztransport.edge._calls import Call, Event, Proceed
@@ -76,6 +77,7 @@ _FRAME_BYTES: Final = 80
 _logger = logging.getLogger("ztransport.audit")
 
 
+@public("ztransport.edge.audit")
 class AuditLog:
     """An interceptor that logs every call. Use it with ``async with`` under Trio.
 

@@ -24,6 +24,7 @@ import trio
 
 import ztransport as zt
 from ztransport._errors import Rejected
+from ztransport._types import public
 from ztransport.config import check_several
 from ztransport.edge import _watched
 from ztransport.edge._calls import ANONYMOUS, Call, Caller, Proceed, Proof, Source
@@ -81,6 +82,7 @@ class _HasUsers(Protocol):
     def has_user(self, name: str) -> bool: ...
 
 
+@public("ztransport.edge.authentication")
 class Authenticator(Protocol):
     """Verifies one kind of credentials."""
 
@@ -102,6 +104,7 @@ class Authenticator(Protocol):
         """
 
 
+@public("ztransport.edge.authentication")
 class Authentication:
     """The interceptor that sets ``call.caller``.
 
@@ -376,6 +379,7 @@ class _Connection(NamedTuple):
     """Recent logins, by the value of their ``authorization`` header."""
 
 
+@public("ztransport.edge.authentication")
 class Certificates:
     """Names a caller after its client certificate.
 

@@ -16,6 +16,7 @@ from cryptography import x509
 from ztransport._checks import as_names
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._security import Identity
+from ztransport._types import public
 from ztransport.config import check_choice, check_several
 from ztransport.edge._calls import Call, Caller, Proof
 from ztransport.edge._credentials import ClientCertificate, Proven, thumbprint_of
@@ -48,6 +49,7 @@ _UNREADABLE: Final = (
 """What `_parse_certificate` raises. cryptography's own errors are no ValueErrors."""
 
 
+@public("ztransport.edge.authentication")
 @dataclass(frozen=True, kw_only=True)
 class Proxy:
     """A proxy that is trusted to name its clients, in headers that it sets.
