@@ -43,6 +43,20 @@ def test_rust_modules_have_no_import_cycle(crate, depth):
     graphlib.TopologicalSorter(graph).prepare()
 
 
+TLS_LAYERS = (
+    "filter", "material", "verify", "crl", "anchors", "keys", "files policy session", "x509",
+    "config", "error",
+)  # fmt: skip
+
+
+def test_the_modules_of_the_tls_crate_import_only_lower_layers():
+    depth = {name: number for number, layer in enumerate(TLS_LAYERS) for name in layer.split()}
+    graph = imports("tls", 1)
+    del graph["lib",]
+    assert {name for (name,) in graph} == set(depth)
+    assert not [(a, b) for (a,), used in graph.items() for (b,) in used if depth[a] >= depth[b]]
+
+
 def python_imports(folder):
     """Map each module of a folder's package to those that it imports, anywhere in its source."""
     paths = {
