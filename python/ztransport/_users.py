@@ -22,8 +22,7 @@ import typer
 from ztransport import _lazy
 from ztransport._checks import edge_extra
 from ztransport._errors import ConfigurationError
-from ztransport._formats import files as _files
-from ztransport._formats import updates
+from ztransport._formats import files, updates
 
 __all__ = ["read", "users"]
 
@@ -59,9 +58,9 @@ def _command(*words: object) -> str:
 def _lines(path: Path) -> list[str]:
     remedy = f"make it with {_command('set', path, 'NAME')}"
     with suppress(OSError, ValueError):
-        if os.path.getsize(path) > _files.TABLE_BYTES_MAX:  # noqa: PTH202 it may be a str
+        if os.path.getsize(path) > files.TABLE_BYTES_MAX:  # noqa: PTH202 it may be a str
             remedy = "remove users, or keep them in an LDAP directory (--directory)"
-    text = _files.read_text(path, remedy, _files.TABLE_BYTES_MAX)
+    text = files.read_text(path, remedy, files.TABLE_BYTES_MAX)
     updates.check_owner_writes(path)
     return text.split("\n")[:-1]
 
@@ -69,10 +68,10 @@ def _lines(path: Path) -> list[str]:
 def _parse(path: Path, lines: list[str]) -> dict[str, tuple[str, ...]]:
     found: dict[str, tuple[str, ...]] = {}
     for number, line in enumerate(lines, 1):
-        if _files.is_comment(line):
+        if files.is_comment(line):
             continue
         name, _, rest = line.partition(":")
-        place, hashes = f"{path}:{number}", tuple(_files.value_of(rest).split(" "))
+        place, hashes = f"{path}:{number}", tuple(files.value_of(rest).split(" "))
         for hashed in hashes:
             _check_line(place, name, hashed)
         if len(hashes) > _PASSWORDS_MAX:
@@ -114,7 +113,7 @@ def set_password(file: File, name: Name) -> None:
 
     It asks for the password. Without a terminal it reads the first line of standard input.
     """
-    if not name.isprintable() or _files.is_comment(name) or ":" in name:
+    if not name.isprintable() or files.is_comment(name) or ":" in name:
         raise ConfigurationError(
             f"{name!r} is no name: use printable characters, without ':' or a leading '#'"
         )
@@ -221,10 +220,10 @@ def _updated(lines: list[str], known: dict[str, tuple[str, ...]]) -> Iterator[st
     left = {name: " ".join(hashes) for name, hashes in known.items()}
     for line in lines:
         name, _, rest = line.partition(":")
-        if _files.is_comment(line):
+        if files.is_comment(line):
             yield line
         elif name in left:
-            old = re.search(r"\s+".join(map(re.escape, _files.value_of(rest).split())), rest)
+            old = re.search(r"\s+".join(map(re.escape, files.value_of(rest).split())), rest)
             assert old is not None
             yield f"{name}:{rest[: old.start()]}{left.pop(name)}{rest[old.end() :]}"
     yield from (f"{name}:{hashed}" for name, hashed in left.items())

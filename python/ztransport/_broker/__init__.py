@@ -1,1 +1,1 @@
-"""The private parts of the broker, the gateway and their client."""
+"""What `broker`, `topics`, `gateway` and `pubsub` share: wire formats, layouts and refusals."""

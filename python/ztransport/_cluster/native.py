@@ -9,8 +9,8 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
-from ztransport._backends import resolver as _names
-from ztransport._cluster import base as membership
+from ztransport._backends import resolver
+from ztransport._cluster import base
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS, Cluster, KeyRotation
 from ztransport._cluster.views import ClusterStatistics, Member, RotationProgress, occurred
 from ztransport._cluster.zeebe import open_zeebe_cluster
@@ -109,14 +109,14 @@ async def open_cluster(
         raise ConfigurationError(f"transport must be 'udp' or 'tcp', not {transport!r}")
     check_range("key_epoch", key_epoch, 0, 0xFF)
     node._check_own_port()
-    advertised = await _names.places(node._advertised()[0], node._driver.look_up)
-    seeds = membership.seed_list(seeds)
+    advertised = await resolver.places(node._advertised()[0], node._driver.look_up)
+    seeds = base.seed_list(seeds)
     cluster = NativeCluster(
         node,
-        membership.encoded(properties),
+        base.encoded(properties),
         advertised=advertised,
         seeds=seeds,
-        key=None if key is None else membership.key_bytes(key),
+        key=None if key is None else base.key_bytes(key),
         key_epoch=key_epoch,
         sealing=sealing,
         streams_only=transport == "tcp",
@@ -170,7 +170,7 @@ def _timings(settings: ClusterSettings) -> dict[str, int]:
     }
 
 
-class NativeCluster(membership.Cluster):
+class NativeCluster(base.Cluster):
     """A node's cluster membership over the native gossip protocol (docs/protocol/gossip.md)."""
 
     def __init__(self, node: Node, properties: Mapping[str, bytes], **settings: Any) -> None:
@@ -198,7 +198,7 @@ class NativeCluster(membership.Cluster):
         and `Closed` once this member has left.
         """
         self._check_member()
-        encoded = membership.encoded(properties)
+        encoded = base.encoded(properties)
         self._core.update_properties(dict(encoded))
         self._roster.put(replace(self.own, properties=encoded))
         self._notifier.notify()
@@ -230,7 +230,7 @@ class NativeCluster(membership.Cluster):
         self._check_member()
         # The last rotation may have finished without this loop having been notified yet.
         self._report_rotation()
-        epoch, is_new = self._core.install_key(membership.key_bytes(key))
+        epoch, is_new = self._core.install_key(base.key_bytes(key))
         if is_new:
             self._report.rotation_began(epoch)
         return _Rotation(self, epoch)

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
 from ztransport._backends.udp import Datagrams, host_port
-from ztransport._cluster import base as membership
+from ztransport._cluster import base
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS, KeyRotation
 from ztransport._cluster.views import ClusterStatistics, Member, occurred
 from ztransport._core.stream import Done
@@ -70,7 +70,7 @@ async def open_zeebe_cluster(
     member announces that it leaves, for up to ``leave_timeout`` seconds, even if the block is
     cancelled. Raises `ConfigurationError` for invalid arguments.
     """
-    seeds = membership.seed_list(seeds)
+    seeds = base.seed_list(seeds)
     cluster = ZeebeCluster(
         node,
         seeds=[host_port(seed) for seed in seeds],
@@ -86,7 +86,7 @@ async def open_zeebe_cluster(
         await cluster._shut_down(leave_timeout)
 
 
-class ZeebeCluster(membership.Cluster):
+class ZeebeCluster(base.Cluster):
     """A node's cluster membership over Zeebe's SWIM protocol."""
 
     def __init__(self, node: Node, **settings: Any) -> None:
@@ -346,6 +346,6 @@ def _addresses(node: Node) -> tuple[tuple[str, int], tuple[str, int]]:
 
 def _texts(properties: Mapping[str, bytes | str] | None) -> dict[str, str]:
     try:
-        return {key: value.decode() for key, value in membership.encoded(properties).items()}
+        return {key: value.decode() for key, value in base.encoded(properties).items()}
     except UnicodeDecodeError:
         raise ConfigurationError("properties of a Zeebe member must be texts in UTF-8") from None

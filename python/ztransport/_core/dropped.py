@@ -6,7 +6,7 @@ import functools
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._core.stream_slots import StreamSlots
 from ztransport._errors import Error
@@ -30,7 +30,7 @@ _MESSAGE_OVERHEAD_BYTES: Final = 256
 class DroppedStreams:
     """Closes a node's dropped streams: a finished upload only when its handler has ended."""
 
-    def __init__(self, loop: _loop.Loop, limits: Limits) -> None:
+    def __init__(self, loop: base.Loop, limits: Limits) -> None:
         self._loop, self._limits = loop, limits
         self.log = loop.log
         self.slots = StreamSlots(loop)
@@ -78,7 +78,7 @@ class DroppedStreams:
         window without an acknowledgement, because the handler may send forever. Credit for the
         number of messages cannot be returned at all, because that would acknowledge them.
         """
-        driver, size, size_max = _loop.running(), 0, self._limits.connection_bytes_max // 4
+        driver, size, size_max = base.running(), 0, self._limits.connection_bytes_max // 4
         active_at = driver.now()
         while not stream.is_peer_finished or stream.acknowledged_count < stream.sent_count:
             if size < size_max and (sizes := _discard(stream)):

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._buffers import listed
 from ztransport._core.peer import Peer
 from ztransport._errors import DeadlineExceeded, Error
@@ -39,7 +39,7 @@ class MockClockPeer(Peer):
         try:
             seconds = check_seconds("timeout", timeout)
             waiter = self._request(subject, payload, None, metadata)
-            if await _loop.running().wait_bounded(waiter, seconds, shield=False):
+            if await base.running().wait_bounded(waiter, seconds, shield=False):
                 reply: bytes = waiter.unwrap()
                 return reply
             overdue = DeadlineExceeded("no answer before the deadline")
@@ -72,5 +72,5 @@ class MockClockPeer(Peer):
             except Error as error:
                 replies[number] = error
 
-        await _loop.running().run_copies(request_next, len(unsent))
+        await base.running().run_copies(request_next, len(unsent))
         return [replies[number] for number in range(len(replies))]

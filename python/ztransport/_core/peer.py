@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any, ClassVar, Self, TypeAlias
 
 from ztransport import _security
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._buffers import CONTAINERS, listed
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
@@ -72,7 +72,7 @@ class Peer(PeerHandle):
         if self._count_users(-1) <= 0:
             # If the ``async with`` body raised, a cancellation during the close must not replace
             # that exception.
-            with nullcontext() if error is None else _loop.running().deferring_cancellation():
+            with nullcontext() if error is None else base.running().deferring_cancellation():
                 await self.aclose()
 
     async def request(
@@ -324,7 +324,7 @@ class Peer(PeerHandle):
 
     async def _closes_within(self, seconds: float) -> bool:
         """Wait up to ``seconds`` for the peer to close permanently, and return whether it has."""
-        loop = _loop.running()
+        loop = base.running()
         deadline = loop.now() + seconds
         while (waiter := self._closing()) is not None:
             if not await loop.wait_bounded(waiter, deadline - loop.now(), shield=False):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._ztransport import Waiter
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ async def before_failing(engine: Engine) -> None:
     the request's timeout can arrive before Trio has checked the scope, but the caller should see
     the cancellation.
     """
-    await _loop.running().raise_if_cancelled()
+    await base.running().raise_if_cancelled()
     await pause_if_due(engine)
 
 
@@ -37,7 +37,7 @@ async def wait_in_queue(
     ticket: Ticket, attempt: Callable[[], bool | None], timeout: float | None = None
 ) -> None:
     """Wait in line with other blocked senders, and stay first until ``attempt`` returns `True`."""
-    deadline = 0.0 if timeout is None else _loop.running().now() + timeout
+    deadline = 0.0 if timeout is None else base.running().now() + timeout
     try:
         while True:
             waiter = ticket.wait()
@@ -49,7 +49,7 @@ async def wait_in_queue(
             elif timeout is None:
                 await waiter
             else:
-                driver = _loop.running()
+                driver = base.running()
                 if not await driver.wait_bounded(waiter, deadline - driver.now(), shield=False):
                     raise ticket.timed_out(timeout)
     finally:

@@ -14,7 +14,7 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._core.sending import wait_in_queue
 from ztransport._errors import LimitExceeded
 from ztransport._ztransport import Notifier
@@ -64,13 +64,13 @@ class _Claims:
         left = min(seconds, self.changed_at + UPLOAD_WAIT_SECONDS - time.monotonic())
         if not self.dropped or left <= 0:
             return False
-        return await _loop.running().wait_bounded(self.changed.wait(), left, shield=False)
+        return await base.running().wait_bounded(self.changed.wait(), left, shield=False)
 
 
 class StreamSlots:
     """Passes the slots of a node's dropped streams to its new ones."""
 
-    def __init__(self, loop: _loop.Loop) -> None:
+    def __init__(self, loop: base.Loop) -> None:
         self._loop = loop
         self._peers: dict[PeerHandle, _Claims] = {}
         self._peer_of: dict[Stream, PeerHandle] = {}
@@ -128,7 +128,7 @@ class StreamSlots:
     async def _repeat(
         self, stream: Stream, claims: _Claims, attempt: Callable[[], bool], timeout: float | None
     ) -> None:
-        driver, finalized_at = _loop.running(), None
+        driver, finalized_at = base.running(), None
         deadline = math.inf if timeout is None else driver.now() + timeout
         while True:
             try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._errors import DeadlineExceeded, Error
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ async def confirm(stream: StreamCore) -> None:
         raise Error(_UNFINISHED.format(*_unacknowledged(stream)), "unknown")
     while (count := stream.acknowledged_count) < stream.sent_count:
         waiter = stream._acknowledged(count + 1)
-        if waiter is not None and not await _loop.running().wait_bounded(
+        if waiter is not None and not await base.running().wait_bounded(
             waiter, STALL_SECONDS, shield=False
         ):
             text = _STALLED.format(*_unacknowledged(stream), STALL_SECONDS)

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._backends.gil import Claim
 
 Stamps: TypeAlias = dict[Path, "Stamp | None"]
@@ -82,7 +82,7 @@ async def until(is_due: Callable[[], bool], interval: float = CHECK_SECONDS) -> 
 
     A remote file system may block, and a timer of the event loop would hold back a mock clock.
     """
-    driver, is_over = _loop.running(), threading.Event()
+    driver, is_over = base.running(), threading.Event()
 
     def check(claim: Claim) -> None:
         while True:

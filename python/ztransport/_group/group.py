@@ -9,7 +9,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import ClassVar, Final, Self, get_args
 
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._cluster.base import Cluster
 from ztransport._cluster.views import Member
 from ztransport._core.node import Node
@@ -219,7 +219,7 @@ class Group:
                     call.report(replica, peer, error)
                     # The deadline of an enclosing Trio cancel scope is sent with the request. If
                     # that has expired, raise the cancellation instead of retrying.
-                    await _loop.running().raise_if_cancelled()
+                    await base.running().raise_if_cancelled()
                     if not call.retries(replica, error):
                         raise
                 except Superseded as superseded:

@@ -17,7 +17,7 @@ import ztransport as zt
 from ztransport._cluster.base import Cluster
 from ztransport._cluster.native import ClusterProtocol, Sealing, Transport
 from ztransport._cluster.views import _OBSERVER_PROPERTY, EventKind, Member
-from ztransport._formats import files as _files
+from ztransport._formats import files
 from ztransport.cli._terminal import printable
 
 KEY_FILE_BYTES_MAX: Final = 4_096
@@ -61,11 +61,11 @@ class Observer:
 
 def read_key(path: Path) -> bytes:
     """Return the cluster key in a file: 32 raw bytes, or 64 hexadecimal digits."""
-    content = _files.read_bytes(path, "it should hold the cluster key", KEY_FILE_BYTES_MAX)
+    content = files.read_bytes(path, "it should hold the cluster key", KEY_FILE_BYTES_MAX)
     if len(content) == 32:
         return content
     with suppress(ValueError):
-        if len(key := bytes.fromhex(_files.value_of(_files.decode(path, content)))) == 32:
+        if len(key := bytes.fromhex(files.value_of(files.decode(path, content)))) == 32:
             return key
     raise zt.ConfigurationError(f"{path}: holds no key: write 32 bytes or 64 hexadecimal digits")
 

@@ -120,7 +120,7 @@ class Call:
     has_replies: bool = False
     """Whether at least one response message has arrived for the call."""
     is_guarded: bool = False
-    """Whether a `revocation.Guard` already runs `checks` periodically for this stream."""
+    """Whether a `Guard` already runs `checks` periodically for this stream."""
     physical_tenant: str = ""
     """The value of the header ``camunda-physical-tenant``; empty for the default tenant."""
     _is_from_proxy: bool = field(default=False, init=False, repr=False)

@@ -14,8 +14,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._broker import lane_wire as _lane
-from ztransport._broker import layouts, refusals, wire
+from ztransport._broker import lane_wire, layouts, refusals, wire
 from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
 from ztransport._core.redial import Backoff
@@ -111,7 +110,7 @@ class Gateway:
         """Note an outer gateway's partitions, and reply with the number of lanes."""
         partitions = layouts.decode(message.payload).partitions
         self.brokers._partitions_check.note(message.peer, partitions)
-        return _lane.NUMBER.pack(lanes.count)
+        return lane_wire.NUMBER.pack(lanes.count)
 
     async def _relay(self, stream: zt.Stream) -> None:
         if self._is_stopping:
@@ -590,7 +589,7 @@ async def open_gateway(
             await gateway._answer_requests(min(_ANSWER_SECONDS_MAX, drain_timeout / 5))
             gateway.stop_relays()
             with suppress(zt.Closed):  # With a handler, the dialler would wait for frozen brokers.
-                known._node._remove_handler(_lane.STOPPING)
+                known._node._remove_handler(lane_wire.STOPPING)
             if drain_timeout < _COLLECT_SECONDS_MIN:
                 await gateway._wait_relays_ended(_COLLECT_SECONDS_MIN - drain_timeout)
 

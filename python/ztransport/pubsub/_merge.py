@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 import ztransport as zt
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._broker.wire import BAD_REQUEST, PARTITIONS, PARTITIONS_QUERY, POSITION
 from ztransport._ztransport import Notifier
 from ztransport.pubsub._reader import Reader
@@ -50,7 +50,7 @@ class Merge:
         source: Source,
         position: bytes,
         on_gap: Callable[[int | None], object] | None,
-        loop: _loop.Loop,
+        loop: base.Loop,
         stack: ExitStack,
     ) -> None:
         self._source, self._on_gap, self._loop, self._stack = source, on_gap, loop, stack
@@ -104,7 +104,7 @@ class Merge:
         self._keep_watching()
         while not self._ready:
             await self.wait()
-        wait = _loop.running().wait_bounded
+        wait = base.running().wait_bounded
         while self._untried and self._error is None:
             if not await wait(self._changed.wait(), _SILENCE_SECONDS, shield=False):
                 break
@@ -125,7 +125,7 @@ class Merge:
             source.has_waited = True
 
         source = self._source
-        await _loop.running().wait_bounded(self._changed.wait(), _QUERY_SECONDS, shield=False)
+        await base.running().wait_bounded(self._changed.wait(), _QUERY_SECONDS, shield=False)
         if not source.partitions and self._error is None:
             with suppress(zt.Error):  # Partition 0 will bring the number, or the same error.
                 stream, first = await source.open_patiently(lambda: PARTITIONS_QUERY, failed)
@@ -240,7 +240,7 @@ async def open_merge(
     source.is_continued = b"" in _split(position)
     source.has_waited = source.is_continued or not source.is_up
     # The loop's background tasks, because a nursery would wrap the block's exceptions in a group.
-    async with _loop.running().serving(None) as loop:
+    async with base.running().serving(None) as loop:
         with ExitStack() as stack:
             merge = Merge(source, position, on_gap, loop, stack)
             stack.callback(merge.close)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
 
 import ztransport as zt
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._broker.wire import (
     AGE,
     AGE_KEY,
@@ -126,7 +126,7 @@ class Reader:
             elif feed.stream._is_closed and self._may_look_ahead():
                 await self._look_ahead()
             else:  # The task's time slice is used up.
-                await _loop.running().sleep(0)
+                await base.running().sleep(0)
                 feed.stream.peer._engine.renew_slice()
         finally:
             self._is_waiting = False

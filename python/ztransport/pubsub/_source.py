@@ -14,7 +14,7 @@ from typing import Final, TypeAlias, cast
 from weakref import WeakKeyDictionary
 
 import ztransport as zt
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._broker import refusals, wire
 from ztransport._broker.reports import REPEAT_SECONDS, Throttle
 
@@ -42,7 +42,7 @@ _logger = logging.getLogger("ztransport.pubsub")
 
 def now() -> float:
     """Return the running loop's time in seconds."""
-    return _loop.running().now()
+    return base.running().now()
 
 
 def may_be_from_broker(error: zt.Error) -> bool:

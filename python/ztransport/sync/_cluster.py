@@ -8,8 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TypeVar
 
-from ztransport._cluster import base as membership
-from ztransport._cluster import native as on_loop
+from ztransport._cluster import base, native
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS
 from ztransport._cluster.native import ClusterProtocol, Sealing, Transport
 from ztransport._cluster.views import ClusterStatistics, Member, MemberEvent, RotationProgress
@@ -29,7 +28,7 @@ def _is_handler(handling: threading.local) -> bool:
 
 async def _marked(is_handler: bool, wait: Callable[[], Awaitable[Result]]) -> Result:
     """Wait on behalf of a thread. A handler's wait must end when the member is replaced."""
-    membership.FOR_HANDLER.set(is_handler)
+    base.FOR_HANDLER.set(is_handler)
     return await wait()
 
 
@@ -41,7 +40,7 @@ class MemberEvents(Iterating[MemberEvent]):
     """
 
     def __init__(
-        self, loop: BackgroundLoop, events: membership.MemberEvents, handling: threading.local
+        self, loop: BackgroundLoop, events: base.MemberEvents, handling: threading.local
     ) -> None:
         super().__init__(loop, events.__anext__, events._put_back)
         self._handling = handling
@@ -54,7 +53,7 @@ class MemberEvents(Iterating[MemberEvent]):
 
 
 @public("ztransport.sync")
-class KeyRotation(Handle[membership.KeyRotation]):
+class KeyRotation(Handle[base.KeyRotation]):
     """A key rotation that was started on this member. It proceeds in the background."""
 
     __slots__ = ("_handling",)
@@ -81,7 +80,7 @@ class KeyRotation(Handle[membership.KeyRotation]):
 
 
 @public("ztransport.sync")
-class Cluster(Opened[membership.Cluster]):
+class Cluster(Opened[base.Cluster]):
     """A node's membership of a cluster, until it is closed or its node is."""
 
     __slots__ = ("_handling",)
@@ -154,7 +153,7 @@ def open_cluster(
     Use it in a ``with`` block, or keep it for as long as the node is open.
     """
     opened = functools.partial(
-        on_loop.open_cluster,
+        native.open_cluster,
         node._inner,
         seeds=seeds,
         properties=properties,
@@ -170,7 +169,7 @@ def open_cluster(
 
 
 async def _open(
-    node: Node, opened: Callable[[], AbstractAsyncContextManager[membership.Cluster]]
+    node: Node, opened: Callable[[], AbstractAsyncContextManager[base.Cluster]]
 ) -> Cluster:
     stack = SharedExitStack()
     inner = await stack.enter_async_context(opened())

@@ -13,7 +13,7 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanKind, Tracer, TracerProvider
 
 import ztransport
-from ztransport._broker import lane_wire as _lanes
+from ztransport._broker import lane_wire
 from ztransport._buffers import is_buffer
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
@@ -188,7 +188,7 @@ def _publishing(attempt: Callable[..., Awaitable[bytes]], tracer: Tracer) -> Cal
     """Trace an attempt on a lane as the request for which it stands."""
 
     async def traced(call: Publish, payload: Payload, metadata: Metadata, timeout: float) -> bytes:
-        span = _begin(tracer, call._server, _lanes.PLAIN, SpanKind.CLIENT)
+        span = _begin(tracer, call._server, lane_wire.PLAIN, SpanKind.CLIENT)
         with span.current(end_on_exit=True):
             return await attempt(call, payload, _carried(call._server, metadata), timeout)
 
@@ -322,9 +322,9 @@ def _handling(
 def _handle(
     tracer: Tracer, handler: Callable[[Any], Any], message: Message | Stream, *, is_by_prefix: bool
 ) -> Any:
-    if (subject := message.subject) in {_lanes.OPEN, _lanes.STOPPING, _lanes.PROBE}:
+    if (subject := message.subject) in {lane_wire.OPEN, lane_wire.STOPPING, lane_wire.PROBE}:
         return handler(message)
-    subject = _lanes.PLAIN if subject.startswith(_lanes.PREFIX) else subject
+    subject = lane_wire.PLAIN if subject.startswith(lane_wire.PREFIX) else subject
     carrier = {key: value.decode("latin-1") for key, value in message.metadata.items()}
     callers = propagate.extract(carrier)
     method = _method(subject, is_grpc=message.peer.protocol == "grpc")

@@ -19,7 +19,7 @@ from ztransport._errors import Error, HandlerFailure, Rejected
 from ztransport._types import Payload
 from ztransport._ztransport import Engine, Message, Reply, StreamCore
 from ztransport.grpc._status import Status
-from ztransport.tracing import _conventions as conventions
+from ztransport.tracing import _conventions
 from ztransport.tracing._conventions import Outcome
 
 Result = TypeVar("Result")
@@ -69,11 +69,11 @@ class CallSpan:
 
     def end(self, error: BaseException | None) -> None:
         """End the span of a call that has failed with ``error``, or has succeeded."""
-        self.end_with(Outcome(error, conventions.client_status(error)))
+        self.end_with(Outcome(error, _conventions.client_status(error)))
 
     def end_with(self, outcome: Outcome) -> None:
         """End the span, unless it has ended."""
-        conventions.record(self.span, outcome, is_grpc=self._is_grpc)
+        _conventions.record(self.span, outcome, is_grpc=self._is_grpc)
         _end(self.span)
 
 
@@ -164,12 +164,12 @@ class TracedStream(Stream):
         span, self._span = self._span, None
         if span is None:
             return
-        failure = None if self.is_closed_by_peer else conventions.stream_failure(self)
+        failure = None if self.is_closed_by_peer else _conventions.stream_failure(self)
         if not self._is_opened and error is not None:
             span.end(error)
         elif failure is not None or self.is_peer_finished:
             # An error of the stream's block fails the span, but is not the server's status.
-            span.end_with(Outcome(error or failure, conventions.client_status(failure)))
+            span.end_with(Outcome(error or failure, _conventions.client_status(failure)))
         else:
             span.end_with(Outcome(error, Status.CANCELLED))
 
@@ -211,7 +211,7 @@ class HandlerSpan:
             return
         _running.pop(call, None)
         if self.span.is_recording():
-            outcome = conventions.handler_outcome(call, error, is_grpc=self._is_grpc)
+            outcome = _conventions.handler_outcome(call, error, is_grpc=self._is_grpc)
             self._record(Outcome(outcome.error, None) if self.has_passed_on_reply else outcome)
         if error is not None:
             _end(self.span)
@@ -226,13 +226,13 @@ class HandlerSpan:
     def note_reply(self, error: BaseException | None) -> None:
         """Note that the deferred reply was sent or dropped."""
         if self.span.is_recording():
-            self._record(conventions.reply_outcome(error, is_grpc=self._is_grpc))
+            self._record(_conventions.reply_outcome(error, is_grpc=self._is_grpc))
         self._note("reply")
 
     def _record(self, outcome: Outcome) -> None:
-        conventions.record(self.span, outcome, is_grpc=self._is_grpc)
-        if self._is_grpc and self._is_by_prefix and outcome.status in conventions.UNRECOGNIZED:
-            conventions.hide_method(self.span, self._subject)
+        _conventions.record(self.span, outcome, is_grpc=self._is_grpc)
+        if self._is_grpc and self._is_by_prefix and outcome.status in _conventions.UNRECOGNIZED:
+            _conventions.hide_method(self.span, self._subject)
 
     def _note(self, event: str) -> None:
         self._awaited.remove(event)

@@ -17,8 +17,7 @@ from ztransport._errors import (
     Overloaded,
     Rejected,
 )
-from ztransport._group import calls as group
-from ztransport._group import verdicts
+from ztransport._group import calls, verdicts
 from ztransport._group.health import status_of
 from ztransport._ztransport import GRPC_RETRIES_MAX
 from ztransport.edge import zeebe
@@ -79,7 +78,7 @@ rust/grpc/src/client/call.rs writes them.
 """
 
 
-class Attempts(group.Call):
+class Attempts(calls.Call):
     """The attempts to forward one call to an upstream server.
 
     Unlike a call through a `Group`, it fails at once if all upstreams are down.
@@ -220,7 +219,7 @@ class UpstreamRoute(Route[Attempts]):
         choice.pool.budget.calls += 1
         while True:
             try:
-                return await group.ask(choice, replica, call.payload, metadata, relay)
+                return await calls.ask(choice, replica, call.payload, metadata, relay)
             except Error as error:
                 if not choice.retries(replica, error):
                     raise

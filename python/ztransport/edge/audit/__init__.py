@@ -11,7 +11,7 @@ has done nothing that the log does not show. A checkpoint is signed once a secon
 that it covers survive a power failure.
 
 The log is a folder of numbered files, ``000001.jsonl`` and so on, each with its checkpoint.
-`ztransport.edge.signed_log` defines their format and verifies them.
+``ztransport audit verify`` checks them.
 """
 
 from ztransport.edge.audit._log import AuditLog, OnFailure

@@ -1,8 +1,10 @@
 """A token endpoint for installations without an identity provider (OAuth 2.0, RFC 6749 4.4).
 
-issuer = Issuer(Passwords("users"), "token-keys.json")
-async with open_token_endpoint("0.0.0.0:8443", issuer, tls=tls, audit=audit):
-    ...  # an edge with Authentication([issuer])
+Usage::
+
+    issuer = Issuer(Passwords("users"), "token-keys.json")
+    async with open_token_endpoint("0.0.0.0:8443", issuer, tls=tls, audit=audit):
+        ...  # an edge with Authentication([issuer])
 """
 
 from ztransport.edge.token_endpoint.issuer import Issuer

@@ -10,7 +10,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from ztransport import DeadlineExceeded, Error, NoHandler, Overloaded, Peer, ShuttingDown
-from ztransport._backends import base as _loop
+from ztransport._backends import base
 from ztransport._broker import lane_wire, refusals
 from ztransport._buffers import snapshot
 from ztransport._core.sending import before_failing
@@ -143,7 +143,7 @@ class Publish(Ticket):
                     await (self._sleep() if self._needs_timer else self._woken())
                 elif lane.outage is not None and self._is_out_of_time():
                     self.release()
-                    await _loop.running().sleep(self._left())
+                    await base.running().sleep(self._left())
                     raise self._overdue()
                 elif (subject := self._subject()) is not None:
                     lane.running.add(self)
@@ -192,7 +192,7 @@ class Publish(Ticket):
         return self.notifier.wait()
 
     async def _sleep(self, seconds: float = math.inf) -> None:
-        await _loop.running().wait_bounded(self._woken(), min(seconds, self._left()), shield=False)
+        await base.running().wait_bounded(self._woken(), min(seconds, self._left()), shield=False)
         self.notifier = None
         if not self._left():
             raise self._overdue()
