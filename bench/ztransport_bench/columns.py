@@ -51,7 +51,7 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`,
     `unbroken` (whether it is the sustained load that ends a run), `staircase` (whether it is a step
     of the search for capacity). A number that is not known, as a percentile of too few samples, is
-    NaN. `run.rows` has the windows as they are stored.
+    NaN. `run.windows` has the windows as they are stored.
     """
 
     def __init__(self, result: Result, columns: Mapping[str, Column] | None = None) -> None:
