@@ -6,6 +6,7 @@ import hashlib
 import inspect
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -72,10 +73,9 @@ def _names(code: CodeType) -> Iterator[str]:
 
 
 def _source(function: FunctionType) -> str:
-    try:
-        return inspect.getsource(function)
-    except OSError:  # It is from a notebook's cell.
-        return _bytecode(function.__code__)
+    """A function from a notebook's cell has no file, and `inspect` would read another one."""
+    code = function.__code__
+    return inspect.getsource(code) if Path(code.co_filename).is_file() else _bytecode(code)
 
 
 def _bytecode(code: CodeType) -> str:
