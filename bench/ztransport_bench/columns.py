@@ -66,6 +66,11 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     def __repr__(self) -> str:
         return f"<Runs of {self.run.path}: {self.rows} windows, {len(self)} columns>"
 
+    def __getitem__(self, name: str) -> Column:
+        if name not in self:
+            raise KeyError(f"there is no column {name!r}: choose among {', '.join(self)}")
+        return super().__getitem__(name)
+
     @property
     def rows(self) -> int:
         """The number of rows, one for each measurement window."""

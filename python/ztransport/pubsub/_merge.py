@@ -235,7 +235,7 @@ async def open_merge(
         or (not is_all and len(position) in {0, POSITION.size})
     ):
         text = "position must be a Delivery.position from a subscription to a whole topic, or None"
-        raise zt.ConfigurationError(text)
+        raise zt.ConfigurationError(f'{text}; to resume from 16 bytes, leave out partition="all"')
     # A stored position that lacks a partition is of a subscription that still waits for it.
     source.is_continued = b"" in _split(position)
     source.has_waited = source.is_continued or not source.is_up
