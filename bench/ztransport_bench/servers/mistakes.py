@@ -39,13 +39,13 @@ REAL = {
 SEPARATE = "Both sides of --before get the same messages: name their storage with BENCH_VARIANT."
 IS_SERVICER = "it looks like a servicer: give it to --servicer, with --method"
 IS_STREAM = (
-    "{} is the subject of a stream, and only requests can be measured: give --method a subject "
-    "that it registers with node.handle"
+    "{} is the subject of a stream, which only a --client can open: give that, or give --method a "
+    "subject that it registers with node.handle"
 )
 NO_HANDLER = "the servicer registers no handler for {}; check --method"
 HAS_OWN_STREAM = (
     "--servicer serves the stream {!r}, but this --pattern delivers from the ready-made broker's "
-    "queue, and would never open it: measure its requests, with --pattern request or cluster"
+    "queue, and would never open it: give --client, with --pattern request or cluster"
 )
 IS_HANDLER = "--servicer names a handler, which reads a message: give it to --handler instead"
 GUESSED_LOOP = " under {} (a guess; --loop sets the event loop)"
