@@ -59,7 +59,8 @@ class Window:
         self._errors = Counter[str]()
         self._first_error: tuple[str, str] | None = None
         self._awaited: dict[int, object] = {}
-        self._tasks = 0
+        self._tasks = self._probes = 0
+        """The tasks that make calls, and those among them whose call is not counted."""
         self._is_draining = False
         self._last_end_ns = self._silent_ns = self._overdue_ns = 0
 
@@ -131,15 +132,22 @@ class Window:
                 await self._probe(start)
         if self._tasks:
             await self._timer.until(monotonic_ns() + UNANSWERED_NS)
-        self._errors["Unanswered"] += self._tasks
+        self._errors["Unanswered"] += self._tasks - self._probes
 
     async def _probe(self, start: Start) -> None:
         probed_ns = monotonic_ns()
+        self._tasks += PROBE_CALLS
+        self._probes = PROBE_CALLS
         for _ in range(PROBE_CALLS):
-            start(self._attempt)
+            start(self._call_as_probe)
         while self._last_end_ns < probed_ns and monotonic_ns() < probed_ns + UNANSWERED_NS:
             await self._timer.until(monotonic_ns() + TICK_NS)
         self._silent_ns = monotonic_ns() - probed_ns
+
+    async def _call_as_probe(self) -> None:
+        await self._attempt()
+        self._probes -= 1
+        self._end_task()
 
     async def _call_once(self, due_ns: int) -> None:
         await self._time_call(due_ns)
