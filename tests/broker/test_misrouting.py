@@ -104,7 +104,7 @@ async def test_hidden_messages_raise_once_for_each_name_although_two_brokers_hav
 
 @pytest.mark.parametrize("pause", [0, 0.05], ids=["looking ahead", "reading to the end"])
 async def test_a_running_subscriber_learns_of_a_message_that_only_another_gets(pause, monkeypatch):
-    monkeypatch.setattr("ztransport._broker.client.source.Source.jittered_pause", lambda _: pause)
+    monkeypatch.setattr("ztransport.pubsub._source.Source.jittered_pause", lambda _: pause)
     async with (
         misordered() as (_, right, wrong),
         subscribe(right, "jobs") as served,

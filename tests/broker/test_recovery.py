@@ -131,6 +131,8 @@ async def test_a_polling_subscriber_does_not_stay_with_a_frozen_gateway():
         group = await enter(zt.open_group(node, [front.address for front in backs]))
         await until(lambda: len(group.peers) == 2)
         messages = await enter(subscribe(group, "t"))
+        # So far away, the subscription has also asked for the number of partitions.
+        await until(lambda: sum(peer._streams_open for peer in group.peers.values()) == 1)
         spare, used = sorted(backs, key=lambda front: group.peers[front.address]._streams_open)
         spare.stall()
         backs[used].cut()
