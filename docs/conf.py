@@ -51,8 +51,17 @@ extensions = [
     "code_tables",
     "command_help",
     "line_breaks",
+    "markdown_pages",
 ]
-exclude_patterns = ["_build"]
+# The Markdown file beside a reStructuredText page is generated from it.
+exclude_patterns = [
+    "_build",
+    *(
+        page.with_suffix(".md").relative_to(ROOT / "docs").as_posix()
+        for page in ROOT.glob("docs/reference/**/*.rst")
+    ),
+]
+markdown_anchor_signatures = True
 
 html_theme = "furo"
 html_theme_options = {"top_of_page_buttons": []}

@@ -15,12 +15,19 @@ INLINE_NAME = re.compile(r"`(?:await |raise )?((?:zt|ztransport|ztransport_bench
 LOGGERS = {"ztransport.connections", "ztransport.members"}
 
 
+def is_generated(page):
+    """Whether a page is written from docstrings, whose examples have their own tests."""
+    return tree.text_of(page).startswith("<!-- Generated")
+
+
 def offered_code():
     """Yield the file name and the text of each example, and of each Python block of a page."""
     for name in tree.tracked():
         if name.startswith("examples/") and name.endswith(".py"):
             yield name, tree.text_of(name)
         elif name.startswith(("docs/", "README")) and name.endswith(".md"):
+            if is_generated(name):
+                continue
             for block in PYTHON_BLOCK.findall(tree.text_of(name)):
                 yield name, textwrap.dedent(block)
 
@@ -73,6 +80,8 @@ def offered_names():
         yield from ((file, name) for name in used_names(code))
     for file, text in tree.texts(".md").items():
         if file.startswith(("README", "docs/guide/", "docs/reference/", "docs/index")):
+            if is_generated(file):
+                continue
             names = {re.sub("^zt[.]", "ztransport.", name) for name in INLINE_NAME.findall(text)}
             yield from ((file, name) for name in names - LOGGERS)
 
