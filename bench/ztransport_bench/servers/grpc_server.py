@@ -45,7 +45,10 @@ def _create_server(options: argparse.Namespace) -> Any:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
     else:
         limits = zt.Limits(handshakes_max=HANDSHAKES_MAX, handshakes_per_source_max=HANDSHAKES_MAX)
-        server = ztransport.grpc.server(options=[("grpc.so_reuseport", 0)], limits=limits)
+        # Like grpc.aio, it sends the text of an exception, which the trial shows to its author.
+        server = ztransport.grpc.server(
+            options=[("grpc.so_reuseport", 0)], limits=limits, expose_errors=True
+        )
     service, method = options.echo.split("/")
     methods: Any = {method: grpc.unary_unary_rpc_method_handler(_echo)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, methods)])
