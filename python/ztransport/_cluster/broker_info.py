@@ -61,6 +61,7 @@ class BrokerInfo:
         return cls(**fields)
 
 
+@public("ztransport")
 def broker_info(properties: Mapping[str, bytes]) -> BrokerInfo | None:
     """Decode ``brokerInfo`` from a member's properties; `None` if it is not a broker.
 
