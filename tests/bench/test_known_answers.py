@@ -30,6 +30,7 @@ def windows(burn: float, seed: int) -> Iterator[Record]:
                 cost *= 1 + burn if name == burning.BURNED.name else 1
                 yield {
                     "block": generation * burning.BLOCKS_PER_GENERATION + number,
+                    "order": names.index(name),
                     "generation": generation,
                     "variant": name,
                     "workload": burning.WORK.name,
@@ -38,6 +39,10 @@ def windows(burn: float, seed: int) -> Iterator[Record]:
                     "valid": True,
                     "reasons": [],
                     "count": 1_000,
+                    "sent": 1_000,
+                    "errors": {},
+                    "steal_share": 0.0,
+                    "generator_busy_share": 0.1,
                     "seconds": 1.0,
                     "cpu_us": {"generator": 1.0 * cost, "broker": 3.0 * cost},
                     "histograms": None,
