@@ -2,6 +2,7 @@
 
 import contextlib
 import io
+import os
 import re
 from collections.abc import Iterator
 
@@ -23,7 +24,8 @@ def _output(*words: str) -> str:
         app, name, words = bench_cli.app, "ztransport bench", words[1:]
     with contextlib.redirect_stdout(io.StringIO()) as output:
         app(words, prog_name=name, standalone_mode=False, terminal_width=80)
-    return output.getvalue()
+    # A default node id ends with the id of this process.
+    return output.getvalue().replace(f"-{os.getpid()}]", "-PID]")
 
 
 def _helps(*command: str) -> Iterator[tuple[tuple[str, ...], str]]:
