@@ -385,7 +385,8 @@ async def queues(run, *, has_gateway):
 
     partition.append = record
     run.cleanup.callback(topics.partition(b"topic", {}).release_places, "the run has ended")
-    front = await run.service("broker", open_broker, topics=topics)
+    # A drain waits for a subscriber that has left, until its hold ends.
+    front = await run.service("broker", open_broker, topics=topics, subscriber_hold=0.02)
     if has_gateway:
         front = await run.service("gateway", open_gateway, brokers=[front.address])
     peer = await dial(run, await client(run), front)
