@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from trio.lowlevel import ParkingLot
 
@@ -12,8 +11,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     import ztransport as zt
-
-_IS_CLOSED: Final = attrgetter("_is_closed")
 
 
 class Departures:
@@ -25,25 +22,34 @@ class Departures:
     """
 
     def __init__(self) -> None:
-        self._streams: set[zt.Stream] = set()
+        self._streams: dict[int, zt.Stream] = {}
+        self._ending: set[int] = set()
+        """The keys of the streams that have failed or whose peer has finished. They add these."""
         self._left = ParkingLot()
 
     @contextmanager
     def of(self, stream: zt.Stream) -> Iterator[None]:
         """Mark the block in which a handler serves ``stream``, and deals with its end."""
-        self._streams.add(stream)
+        self._streams[id(stream)] = stream
+        stream._report_end_to(self._ending, id(stream))
         try:
             yield
         finally:
-            self._streams.remove(stream)
+            del self._streams[id(stream)]
             self._left.unpark_all()
 
     async def wait(self) -> None:
         """Wait until the handlers of the streams that are over have left their blocks."""
-        while any(map(_is_over, filter(_IS_CLOSED, self._streams))):
+        while self._has_departing():
             await self._left.park()
+
+    def _has_departing(self) -> bool:
+        self._ending -= {key for key in self._ending if key not in self._streams}
+        return any(_is_over(self._streams[key]) for key in self._ending)
 
 
 def _is_over(stream: zt.Stream) -> bool:
+    if not stream._is_closed:
+        return False
     # After both sides have finished, the subscriber may take any time to read the rest.
     return stream._is_broken_off or stream.acknowledged_count == stream.sent_count

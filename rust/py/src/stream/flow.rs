@@ -198,12 +198,22 @@ impl StreamCore {
 
     /// Wakes all tasks that wait on a failed stream: for acknowledgements, credit and messages.
     fn wake_everyone(&self, py: Python<'_>) -> PyResult<()> {
+        self.report_end(py)?;
         self.wake_acknowledged(py, u64::MAX)?;
         self.engine().with(py, |core| {
             let tokens = core.senders.close(&self.flow());
             core.wake(tokens);
         })?;
         self.wake_reader(py)
+    }
+
+    /// Makes the report that `_report_end_to` has asked for, once it is due.
+    pub(crate) fn report_end(&self, py: Python<'_>) -> PyResult<()> {
+        let due = self.state.with(|state| {
+            let is_due = state.ended || state.failure.is_some();
+            state.end_report.take_if(|_| is_due)
+        });
+        due.map_or(Ok(()), |(ended, number)| ended.bind(py).add(number))
     }
 
     pub(crate) fn wake_senders(&self, py: Python<'_>) -> PyResult<()> {
@@ -230,6 +240,7 @@ impl StreamCore {
     /// Records that the peer has finished its side, and wakes the reader.
     pub(crate) fn end_received(&self, py: Python<'_>) -> PyResult<()> {
         self.state.lock().ended = true;
+        self.report_end(py)?;
         // A dropped stream waits for this together with its acknowledgements.
         self.wake_acknowledged(py, u64::MAX)?;
         self.wake_reader(py)

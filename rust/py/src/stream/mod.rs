@@ -13,7 +13,9 @@ use std::iter::once;
 use std::sync::OnceLock;
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList, PyMemoryView, PyString, PyTuple, PyWeakrefReference};
+use pyo3::types::{
+    PyBytes, PyDict, PyList, PyMemoryView, PySet, PyString, PyTuple, PyWeakrefReference,
+};
 use ztransport_engine::Refusal;
 use ztransport_proto::external::CallOption;
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -250,6 +252,13 @@ impl StreamCore {
     fn _is_closed(&self) -> bool {
         let state = self.state.lock();
         state.left || state.failure.is_some() || (state.finished && state.ended)
+    }
+
+    /// Adds `number` to `ended` as soon as the stream fails or its peer finishes, which is before
+    /// any task can notice that.
+    fn _report_end_to(&self, py: Python<'_>, ended: Py<PySet>, number: u64) -> PyResult<()> {
+        let _former = self.state.lock().end_report.replace((ended, number));
+        self.report_end(py)
     }
 
     /// Whether this side has finished sending.

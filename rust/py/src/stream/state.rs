@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyMemoryView, PyString, PyWeakrefReference};
+use pyo3::types::{PyBytes, PyMemoryView, PySet, PyString, PyWeakrefReference};
 use ztransport_engine::Failure;
 use ztransport_grpc::{Replay, Retries};
 use ztransport_proto::event::Metadata;
@@ -66,6 +66,8 @@ pub(crate) struct State {
     /// The places of the tasks that have waited to open the stream.
     pub(crate) openers: Vec<Py<Ticket>>,
     pub(crate) outbound: Option<Box<Outbound>>,
+    /// A set, and the number that is added to it when the stream fails or its peer finishes.
+    pub(crate) end_report: Option<(Py<PySet>, u64)>,
 }
 
 /// A buffer that a reader has lent for the messages that arrive during one wait.
