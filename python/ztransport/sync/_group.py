@@ -131,10 +131,7 @@ class Group(Block[awaited.Group]):
 
             order = group.request("orders.get", b"7", key="customer-12", idempotent=True)
         """
-        inner = self._inner
-        payload = payload if type(payload) is bytes else frozen(inner._pool, payload)
-        key = key if key is None or type(key) is bytes else key_bytes(key)
-        if (in_span := inner._in_span) is None:
+        if (in_span := self._inner._in_span) is None:
             return self._request(subject, payload, key, idempotent, timeout, metadata)
         sent = payload, key, idempotent, timeout
         reply: bytes = in_span("request", self._request, subject, metadata, *sent)
@@ -144,12 +141,14 @@ class Group(Block[awaited.Group]):
         self,
         subject: str,
         payload: Payload,
-        key: bytes | None,
+        key: bytes | str | None,
         idempotent: bool,
         timeout: float | None,
         metadata: Metadata | None,
     ) -> bytes:
         inner, left = self._inner, time_left(timeout)
+        payload = payload if type(payload) is bytes else frozen(inner._pool, payload)
+        key = key if key is None or type(key) is bytes else key_bytes(key)
         tally = Tally(self._router, subject, payload, metadata, inner._pool.now(), left)
         # The loop sends an idempotent request's duplicate, which is due after half of the timeout.
         seconds = left / 2 if idempotent and left is not None else None
