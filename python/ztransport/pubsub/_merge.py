@@ -121,18 +121,11 @@ class Merge:
         self._source.end_attempt(PARTITIONS_QUERY["partition"], is_subscribed=True)
 
     async def _query(self) -> None:
-        def failed() -> None:
-            source.has_waited = True
-
-        source = self._source
         await base.running().wait_bounded(self._changed.wait(), _QUERY_SECONDS, shield=False)
-        if not source.partitions and self._error is None:
+        if not self._source.partitions and self._error is None:
             with suppress(zt.Error):  # Partition 0 will bring the number, or the same error.
-                stream, first = await source.open_patiently(lambda: PARTITIONS_QUERY, failed)
-                abandon(stream)
-                if len(first) == PARTITIONS.size:
-                    source.note_partitions(*PARTITIONS.unpack(first))
-                    self._changed.notify()
+                await _query_partitions(self._source)
+                self._changed.notify()
 
     def _add_readers(self, count: int) -> None:
         missing = _ADDED if self._stored or self._source.is_established else b""
@@ -231,14 +224,21 @@ async def open_merge(
     """Subscribe to all partitions during the block. With ``is_all``, positions have a `_MARK`."""
     position = position or (_MARK if is_all else b"")
     if not isinstance(position, bytes) or not (
-        position[: len(position) % POSITION.size] == _MARK
-        or (not is_all and len(position) in {0, POSITION.size})
+        position[: len(position) % POSITION.size] == _MARK or len(position) in {0, POSITION.size}
     ):
-        text = "position must be a Delivery.position from a subscription to a whole topic, or None"
-        raise zt.ConfigurationError(f'{text}; to resume from 16 bytes, leave out partition="all"')
+        raise zt.ConfigurationError("position must be a Delivery.position, or None")
     # A stored position that lacks a partition is of a subscription that still waits for it.
     source.is_continued = b"" in _split(position)
     source.has_waited = source.is_continued or not source.is_up
+    if is_all and len(position) == POSITION.size:
+        # It may be of any partition, and would make partition 0 skip messages.
+        await _query_partitions(source)
+        if source.partitions != 1:
+            raise zt.ConfigurationError(
+                f"the position is of one partition, but the topic has {source.partitions}: if it is"
+                ' that of partition 0, leave out partition="all"'
+            )
+        position = _MARK + position
     # The loop's background tasks, because a nursery would wrap the block's exceptions in a group.
     async with base.running().serving(None) as loop:
         with ExitStack() as stack:
@@ -247,6 +247,18 @@ async def open_merge(
             await merge.begin()
             source.is_established = True
             yield merge
+
+
+async def _query_partitions(source: Source) -> None:
+    """Learn the number of partitions without subscribing to any."""
+
+    def failed() -> None:
+        source.has_waited = True
+
+    stream, first = await source.open_patiently(lambda: PARTITIONS_QUERY, failed)
+    abandon(stream)
+    if len(first) == PARTITIONS.size:
+        source.note_partitions(*PARTITIONS.unpack(first))
 
 
 def _split(position: bytes) -> list[bytes]:
