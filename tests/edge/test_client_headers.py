@@ -58,3 +58,14 @@ async def test_a_programs_interceptor_sees_no_forged_header_and_may_set_one(upst
 
     found = await received(upstream, FORGED, interceptors=[describe])
     assert found == {"x-identity": "1", "x-forwarded-for": "127.0.0.1"}
+
+
+@pytest.mark.parametrize("sent", [{}, FORGED])
+async def test_a_programs_own_authentication_may_describe_the_client(upstream, sent):
+    described = {"x-forwarded-user": "ada", "x-forwarded-for": "192.0.2.7"}
+
+    async def authenticate(call, proceed):
+        call.metadata |= {name: value.encode() for name, value in described.items()}
+        return await proceed(call)
+
+    assert await received(upstream, sent, authentication=authenticate) == described

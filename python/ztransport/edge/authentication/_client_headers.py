@@ -40,15 +40,21 @@ _ordinary: Final[set[str]] = set()
 
 
 def drop_claims(call: Call) -> None:
-    """Remove a call's identity headers. ``x-forwarded-for`` gets the address that is known."""
+    """Remove the client's identity headers. ``x-forwarded-for`` gets the address that is known.
+
+    A value that the edge's authentication has written is not the client's, and stays.
+    """
     if _ordinary.issuperset(call.metadata):
         return
     if len(_ordinary) >= _ORDINARY_MAX:
         _ordinary.clear()
+    sent = call.metadata if call.request is None else call.request.metadata
     for name in [name for name in call.metadata if name not in _ordinary]:
         if not _describes_client(name):
             if len(name) <= _NAME_LENGTH_MAX:
                 _ordinary.add(name)
+        elif sent.get(name) != call.metadata[name]:
+            continue
         elif name == FORWARDED_FOR:
             set_forwarded_for(call)
         elif not (call._is_from_proxy and name in _FROM_PROXY):
