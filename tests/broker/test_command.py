@@ -11,7 +11,7 @@ from ztransport.cli import edge
 from ztransport.cli._node import node_table
 from ztransport.cli._server import SERVER
 from ztransport.cli._settings import Settings
-from ztransport.cli.broker import DECLARED
+from ztransport.cli.broker import DECLARED, SUBSCRIBERS
 from ztransport.pubsub import publish, subscribe
 
 __all__ = ["refused"]
@@ -146,6 +146,21 @@ def declared(config, text, **options):
 )
 def test_a_topic_may_have_the_name_of_a_setting(text, topic, config, caplog):
     assert (declared(config, text), caplog.messages) == (((topic, "billing"),), [])
+
+
+@pytest.mark.parametrize("table", ["node_identities", "tls.role-identity"])
+def test_a_node_or_role_may_be_named_gateway(table, config, caplog):
+    options = {"config": [config(f'[{table}]\ngateway = "gw-*.example"')[1]]}
+    given = Settings([*SUBSCRIBERS, *node_table("broker")], options).given
+    assert (("gateway", "gw-*.example"),) in given.values()
+    assert "gateway has no effect as a setting" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("table", "key"), [("subscribers", "gateway"), ("node_identities", "gateways")]
+)
+def test_a_list_of_gateways_below_a_table_is_refused(table, key, refused, config):
+    assert f"{key} has no effect" in refused("broker", *config(f'[{table}]\n{key} = ["gate-1"]'))
 
 
 def test_another_setting_below_a_table_is_logged(config, caplog):

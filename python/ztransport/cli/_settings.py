@@ -123,7 +123,10 @@ class Setting:
     def _parse_one(self, value: object) -> Any:
         if self.kind.parse is str and not isinstance(value, str):
             raise ValueError("must be one string, in quotation marks")
-        return self.kind.parse(_text(value))
+        text = _text(value)
+        if isinstance(value, float) and isinstance(toml_float(text), str):
+            text += "0"  # The file has 1.1250, which is not ambiguous.
+        return self.kind.parse(text)
 
 
 def under(heading: str, *settings: Setting) -> tuple[Setting, ...]:
@@ -250,7 +253,7 @@ class Settings:
                 hint = self._hint(key, value)
                 raise ConfigurationError(f"{file}: there is no setting {key!r}: {hint}")
             if isinstance(value, dict):
-                self._check_free_keys(file, key, value)
+                self._check_free_keys(file, key, value, setting.kind)
             _add(found, setting, value, file)
         return found
 
@@ -265,7 +268,9 @@ class Settings:
             return f"did you mean {close[0]}?"
         return "each command needs a file of its own; see --help-all for the names"
 
-    def _check_free_keys(self, file: str, table: str, entries: Mapping[str, object]) -> None:
+    def _check_free_keys(
+        self, file: str, table: str, entries: Mapping[str, object], kind: _values.Kind
+    ) -> None:
         """Find settings below a heading such as ``[subscribers]``, where TOML makes them entries.
 
         One that affects security is refused, and any other is logged.
@@ -277,7 +282,9 @@ class Settings:
                 f"{file}: {key} has no effect as a setting below [{table}]: move it above the first"
                 f" table. If it is an entry of {table}, write {table} = {{ {key} = ... }} there"
             )
-            if not _NOT_SECURITY.fullmatch(setting.name):
+            # Among identities, this is the usual name of a node or role, whatever its value.
+            is_entry = key == "gateway" and kind is _values.PAIR
+            if not (is_entry or _NOT_SECURITY.fullmatch(setting.name)):
                 raise ConfigurationError(text)
             _logger.warning("%s", text)
 
