@@ -282,7 +282,8 @@ STALLED = {"response": encoded([90 * 10**6]), "service": None, "send_delay": enc
 @pytest.mark.parametrize(
     ("ms", "more", "regressions", "doubts"),
     [
-        (5, {}, 0, 0),
+        (3, {}, 0, 0),
+        (5, {}, 0, 1),
         (10, {}, 0, 1),
         (30, {}, 1, 0),
         (30, {"valid": False, "reasons": ["steal: much"]}, 0, 1),

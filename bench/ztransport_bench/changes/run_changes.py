@@ -45,8 +45,6 @@ differ by this factor.
 """
 DISTURBED_NOISE = 4.0
 """The further factor by which a p99 can differ if other programs disturbed it."""
-TAIL_DOUBT = 2.0
-"""A sustained load's p99 that rose by more than this factor is worth another run."""
 DRIFT_MAX = 4.0
 """A machine changes the CPU time of a closed loop by less than this factor."""
 SATURATION_SHARE = 0.5
@@ -130,8 +128,8 @@ class SustainedChange(Change):
     """The p99 under sustained load. The lower bound of `ratio` is B over what noise can explain."""
 
     def may_be_worse_than(self, threshold: float) -> bool:
-        """Whether the p99 rose enough to be worth another run."""
-        return self.ratio.median > max(TAIL_DOUBT, 1 + threshold)
+        """Whether the measured rise is beyond `threshold`, which one sample cannot dismiss."""
+        return self._exceeds(self.ratio.median, threshold)
 
     def possible_loss(self, threshold: float) -> float:  # noqa: ARG002
         """Return 0, since one sample has no interval."""
