@@ -8,8 +8,11 @@ from pathlib import Path
 import pytest
 
 import ztransport_bench
+from tests.support.bench_budgets import ONE_RATE, summary_of
+from tests.support.bench_results import result_of
 from ztransport_bench.host.errors import BenchError, ClientError
 from ztransport_bench.plan.settings import Settings, profile_of, read
+from ztransport_bench.report import answer
 from ztransport_bench.testbed import client_trial
 from ztransport_bench.testbed.deployment import Deployment
 from ztransport_bench.testbed.hosts import Hosts
@@ -224,6 +227,13 @@ def test_a_targets_cpu_time_needs_its_pid_and_compare_needs_one_client(shop):
     ztransport_bench.measure(target=targets, method="work", directory="b", **settings)
     code, text = bench("compare", "a", "b", "--threshold=10")
     assert (code, "A has the client mine:works and B has the built-in" in text) == (3, True), text
+
+
+@pytest.mark.parametrize("pids", [[], [7]])
+def test_hidden_interrupts_are_named_for_a_target_whose_cpu_time_is_known(pids):
+    summary = summary_of(ONE_RATE, targets=[{"name": "plain", "pids": pids}, {"name": "tls"}])
+    summary.manifest["environment"]["machine"] = {"hides_interrupt_time": True}
+    assert ("CPU time leaves out interrupts" in str(answer.of(result_of(summary)))) == bool(pids)
 
 
 def test_a_process_that_ends_spoils_its_window_and_a_named_one_all_later_ones():

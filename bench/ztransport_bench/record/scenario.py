@@ -78,6 +78,11 @@ class Scenario:
         client: Record = self.custom.get("client", {})
         return client
 
+    @property
+    def has_pids(self) -> bool:
+        """Whether any target names its processes, so that its CPU time is known."""
+        return any(target.get("pids") for target in self.targets)
+
 
 _KEYS = frozenset(scenario_field.name for scenario_field in fields(Scenario))
 

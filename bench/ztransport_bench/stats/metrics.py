@@ -112,10 +112,9 @@ def counts(windows: Sequence[Window], metric: str, manifest: Record) -> dict[Rou
     """
     if metric not in SUMMED or not windows or not is_custom(windows[0].workload):
         return None
-    custom = scenario_of(manifest).custom
-    is_echo = custom and not any(map(custom.get, ("handler", "client", "bodies_sha256")))
-    is_echo = is_echo and not any(target.get("pids") for target in scenario_of(manifest).targets)
-    if is_echo:
+    scenario = scenario_of(manifest)
+    has_code = any(map(scenario.custom.get, ("handler", "client", "bodies_sha256")))
+    if scenario.custom and not (has_code or scenario.has_pids):
         return None
     messages: dict[Round, list[int]] = {}
     for window in windows:

@@ -289,16 +289,15 @@ def _placement_notes(summary: Summary) -> Iterator[str]:
 
 def _machine_notes(manifest: Record) -> Iterator[str]:
     environments = _environments(manifest)
+    scenario = scenario_of(manifest)
     if is_emulated(manifest):
         yield "The processor is emulated: these figures say nothing about real hardware."
     if any(map(_is_debug_build, environments)):
         yield "This is a debug build, several times slower than a release: run make build."
-    if (
-        any(map(processors.hides_interrupt_time, environments))
-        and not scenario_of(manifest).targets
-    ):
+    has_cpu_time = not scenario.targets or scenario.has_pids or scenario.client
+    if has_cpu_time and any(map(processors.hides_interrupt_time, environments)):
         yield "CPU time leaves out interrupts on this kernel: on loopback, about 30 % of it."
-    if scenario_of(manifest).emulated_rtt_s:
+    if scenario.emulated_rtt_s:
         yield "The delay is emulated: no loss, bandwidth limit, TCP handshake or slow start."
     if any(map(_lacks_aes, environments)) and "AES" in _cipher_suite(manifest):
         yield "The processor has no AES instructions: try --cipher chacha20."
