@@ -63,6 +63,13 @@ async def works(node, connect):
     peer = await connect()
     return lambda number: peer.request("work", b"")
 
+def reconnects(node, connect):
+    async def call(number):
+        peer = await connect()
+        await peer.request("get", b"")
+        await peer.aclose()
+    return call
+
 async def one_at_a_time(node, connect):
     peer, lock = await connect(), trio.Lock()
     async def call(number):
@@ -169,6 +176,11 @@ def test_a_call_is_timed_until_it_returns_and_a_rejection_is_a_reply(loop, patte
         str(ztransport_bench.answer(runs)).split()
     )
     assert Path("closed-tls").exists()
+
+
+def test_a_client_may_open_and_close_a_connection_for_each_call():
+    (row,) = at_rate(measure("reconnects", rate=50), 50)
+    assert (row["failed"], row["unfinished"], row["offered"] > 0) == (0, 0, True)
 
 
 def test_a_pause_counts_for_every_call_that_was_due():

@@ -15,11 +15,13 @@ import pickle
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import ztransport as zt
+from ztransport.statistics import PeerStatistics
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.tls_settings import NEGOTIATED
 from ztransport_bench.plan.handler import Handler
@@ -65,7 +67,7 @@ class _Process:
         self._watchdog = start_up.Watchdog(start_s_max, self._report_failure)
         self._timer = client_loops.Timer()
         self._numbers = itertools.count()
-        self._pools = itertools.count()
+        self._connections = 0
         self._peers: list[zt.Peer] = []
         self._tls: zt.TLSSession | None = None
         self._input = b""
@@ -126,9 +128,10 @@ class _Process:
 
     async def _connect(self, spec: Spec) -> zt.Peer:
         """Open a new connection over the variant."""
+        self._connections += 1
         peer = await self._node.connect(
             spec["address"],
-            pool=f"client-{next(self._pools)}",
+            pool=f"client-{self._connections}",
             protocol=spec["protocol"],
             server_name=spec["server_name"],
         )
@@ -181,16 +184,25 @@ class _Process:
 
     def _check_stuck_call(self, place: str) -> None:
         """A call that waits for a reply counts against the server. Any other one hangs."""
-        counters = (peer.statistics() for peer in self._peers)
+        counters = self._peer_statistics()
         if not any(each.requests_in_flight or each.pending_calls for each in counters):
             raise BenchError(STUCK.format(place))
 
     def _traffic(self) -> tuple[int, int]:
         """Count the connections and messages over the variant, and the node's payload bytes."""
-        messages = len(self._peers)
-        for peer in self._peers:
-            messages += sum(count.messages for count in _counts(peer.statistics()))
+        messages = self._connections
+        for statistics in self._peer_statistics():
+            messages += sum(count.messages for count in _counts(statistics))
         return messages, sum(count.bytes for count in _counts(self._node.statistics()))
+
+    def _peer_statistics(self) -> list[PeerStatistics]:
+        """Read the counters of the peers, and forget those that the client has closed."""
+        by_peer = {}
+        for peer in self._peers:
+            with suppress(zt.Closed):
+                by_peer[peer] = peer.statistics()
+        self._peers = list(by_peer)
+        return list(by_peer.values())
 
 
 def _counts(statistics: Any) -> list[Any]:
