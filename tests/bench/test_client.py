@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -13,6 +14,7 @@ from tests.support.bench_results import result_of
 from ztransport_bench.host.errors import BenchError, ClientError
 from ztransport_bench.plan.settings import Settings, profile_of, read
 from ztransport_bench.report import answer
+from ztransport_bench.servers import client_code
 from ztransport_bench.testbed import client_trial
 from ztransport_bench.testbed.deployment import Deployment
 from ztransport_bench.testbed.hosts import Hosts
@@ -224,6 +226,54 @@ def test_a_client_is_the_same_until_its_own_code_changes():
     assert tried("on_asyncio").own_code == first.own_code
     Path("mine.py").write_text(CODE.replace("asyncio.sleep(0.005)", "asyncio.sleep(0)"))
     assert tried("on_asyncio").own_code != first.own_code
+
+
+SETTINGS = """
+import dataclasses, os, helpers
+
+BODY, MIX, IS_DURABLE = os.urandom(64), {"put": (1, 1, 2)}, True
+
+@dataclasses.dataclass
+class Jobs:
+    size: int
+    RETRIES = 3
+
+    def client(self, node, connect, wait=5):
+        return BODY, MIX, IS_DURABLE, helpers.make
+
+def setup(node):
+    return "served"
+
+client = Jobs(100).client
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "differs"),
+    [
+        ("def setup", "\n\ndef serve", False),
+        ("urandom(64)", "urandom(65)", True),
+        ("(1, 1, 2)", "(1, 2, 2)", True),
+        ("True", "False", True),
+        ("Jobs(100)", "Jobs(200)", True),
+        ("RETRIES = 3", "RETRIES = 4", True),
+        ("wait=5", "wait=6", True),
+        ("made", "made anew", True),
+    ],
+)
+def test_a_clients_hash_covers_its_settings_but_not_random_bytes(monkeypatch, old, new, differs):
+    def loaded(name, text):
+        module = ModuleType(name)
+        monkeypatch.setitem(sys.modules, name, module)
+        module.__file__ = str(Path(f"{name}.py").resolve())
+        exec(compile(text, "<cell>", "exec"), vars(module))
+        return module
+
+    hashes = set()
+    for edit in (str, lambda text: text.replace(old, new)):
+        loaded("helpers", edit("def make():\n    return 'made'"))
+        hashes.add(client_code.fingerprint(loaded("jobs", edit(SETTINGS)).client, "jobs"))
+    assert len(hashes) == 1 + differs
 
 
 def test_a_targets_cpu_time_needs_its_pid_and_compare_needs_one_client(shop):

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import hashlib
 import inspect
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from ztransport_bench.servers import loop_detection
 
-_PLAIN = (int, float, str, bytes)
+_PLAIN = (bool, int, float, str, bytes, range, type(None))
 
 
 def guess_loop(function: Callable[..., Any], module: str, imported: set[str]) -> str:
@@ -27,7 +28,9 @@ def fingerprint(function: Callable[..., Any], module: str) -> str:
     """Hash the client's source, with that of the user's functions and constants that it names."""
     texts = []
     for part in _parts(function, module):
-        if type(part) in _PLAIN:
+        if type(part) is bytes and not part.isascii():  # It is often random, as of `os.urandom`.
+            texts.append(f"{len(part)} bytes")
+        elif type(part) in _PLAIN:
             texts.append(repr(part))
         elif _is_users_function(part, module):
             texts.append(_source(part))
@@ -40,7 +43,9 @@ def _parts(function: object, module: str) -> Iterator[Any]:
     seen = {}  # It holds the parts, so that their ids stay unique.
     while pending:
         part = pending.pop()
-        if id(part) not in seen:
+        if type(part) in _PLAIN:  # Equal constants may be one object.
+            yield part
+        elif id(part) not in seen:
             seen[id(part)] = part
             yield part
             pending += _references(part, module)
@@ -48,18 +53,42 @@ def _parts(function: object, module: str) -> Iterator[Any]:
 
 def _references(part: Any, module: str) -> list[Any]:
     kind = type(part)  # `isinstance` would evaluate a lazy proxy.
+    if kind is FunctionType:
+        wrapped = getattr(part, "__wrapped__", None)
+        return [wrapped, *_used_by(part, module)] if _is_users_function(part, module) else [wrapped]
+    if kind in (tuple, list):
+        return list(part)
+    if kind is dict:
+        return [*part, *part.values()]
     if kind is partial:
-        return [part.func, *part.args, *part.keywords.values()]
-    if kind is type and part.__module__ == module:
-        return [value for value in vars(part).values() if type(value) is FunctionType]
-    if kind is not FunctionType:
+        return [part.func, part.args, part.keywords]
+    if kind is MethodType:
+        return [part.__func__, part.__self__]
+    return _members(part, module)
+
+
+def _members(part: Any, module: str) -> list[Any]:
+    """List what one of the user's classes, or an object of it, holds."""
+    is_class = issubclass(type(part), type)
+    home = (part if is_class else type(part)).__module__
+    names = getattr(sys.modules.get(home), "__dict__", {})
+    if home != module and not loop_detection.is_own(module, names):
         return []
-    found = [part.__wrapped__] if hasattr(part, "__wrapped__") else []
-    if _is_users_function(part, module):
-        names = part.__globals__
-        found += [names[name] for name in _names(part.__code__) if name in names]
-        found += inspect.getclosurevars(part).nonlocals.values()
-    return found
+    members = getattr(part, "__dict__", {}).items()
+    # Python's own members include line numbers.
+    values = [value for name, value in members if callable(value) or not name.startswith("__")]
+    return [*values, *part.__bases__] if is_class else [*values, type(part)]
+
+
+def _used_by(function: FunctionType, module: str) -> list[Any]:
+    """List the values that a function names, also as attributes of the user's modules."""
+    names = list(_names(function.__code__))
+    values = [function.__globals__[name] for name in names if name in function.__globals__]
+    for members in [vars(value) for value in values if type(value) is ModuleType]:
+        if loop_detection.is_own(module, members):
+            values += [members[name] for name in names if name in members]
+    closure = inspect.getclosurevars(function).nonlocals.values()
+    return [*values, *closure, function.__defaults__, function.__kwdefaults__]
 
 
 def _is_users_function(part: Any, module: str) -> bool:
