@@ -9,11 +9,11 @@ from types import ModuleType
 import pytest
 
 import ztransport_bench
-from tests.support.bench_budgets import ONE_RATE, summary_of
+from tests.support.bench_budgets import ONE_RATE, summary_of, unbroken
 from tests.support.bench_results import result_of
 from ztransport_bench.host.errors import BenchError, ClientError
 from ztransport_bench.plan.settings import Settings, profile_of, read
-from ztransport_bench.report import answer
+from ztransport_bench.report import answer, check_line
 from ztransport_bench.servers import client_code
 from ztransport_bench.testbed import client_trial
 from ztransport_bench.testbed.deployment import Deployment
@@ -194,6 +194,17 @@ def test_a_client_that_cannot_keep_up_is_named_and_the_check_cannot_tell():
     options = "--variant=tls --rate=500 --p99=100ms --in-flight=8 --blocks=1 --seconds=1 --check"
     code, text = bench("run", "--servicer=mine:setup", "--client=mine:blocks", *options.split())
     assert (code, "The limit was your client, mine:blocks" in text) == (3, True), text
+
+
+@pytest.mark.parametrize("custom", [{}, {"client": {"name": "jobs:client"}}])
+def test_a_clients_late_calls_are_no_sign_of_a_busy_machine(custom):
+    late = {"valid": False, "reasons": ["generator-bound: send delay p99 3.0 ms > 2 ms"]}
+    load = unbroken(1_000, 19) | late
+    result = result_of(summary_of(ONE_RATE, load, change=lambda one: one | late, custom=custom))
+    text = " ".join(f"{answer.of(result)} {check_line.of(result)}".split())
+    assert "Check cannot tell" in text
+    assert ("the machine was busy" in text) == ("was not quiet" in text) == (not custom)
+    assert ("client started calls late" in text) == ("jobs:client, blocks" in text) == bool(custom)
 
 
 @pytest.mark.parametrize(

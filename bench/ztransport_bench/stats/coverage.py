@@ -32,9 +32,15 @@ def machine(summary: Summary) -> str:
     # A search for capacity repeats no window, so a single disturbed one would make it look busy.
     if not summary.scenario.ladder:
         sweep = main_sweep(summary)
-        if any(scene and scene.rough for scene in (sweep.stated, sweep.closed)):
+        scenes = filter(None, (sweep.stated, sweep.closed))
+        if any(scene.rough and not has_late_client(summary, scene) for scene in scenes):
             return BUSY
     return UNSTEADY if summary._swing > _SWING_MAX else QUIET
+
+
+def has_late_client(summary: Summary, scene: Scene) -> bool:
+    """Whether a result is rough only because the user's client started its calls late."""
+    return bool(summary.scenario.client) and scene.rough and not scene.has_rough_cpu
 
 
 def answers(costs: Costs) -> bool:

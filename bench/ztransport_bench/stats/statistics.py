@@ -566,11 +566,12 @@ def _with_additions(scene: Scene, costs: Costs) -> Costs:
 
 
 def _is_disturbed(window: Window, manifest: Record, scenario: Scenario) -> bool:
-    # `--rate auto` offers too much on purpose, in enough windows to make a quiet machine look busy.
-    is_overloaded = False
+    # Late sends would make a quiet machine look busy: the user's client is late by its own work,
+    # and `--rate auto` offers too much on purpose.
+    explains_late_sends = bool(scenario.client)
     if scenario.ladder and window.rate_asked and window.count:
-        is_overloaded = metrics.is_overloaded([window], manifest)
-    return validity.is_disturbed(window, is_overloaded=is_overloaded)
+        explains_late_sends |= metrics.is_overloaded([window], manifest)
+    return validity.is_disturbed(window, is_overloaded=explains_late_sends)
 
 
 def _count_usable_blocks(

@@ -366,11 +366,13 @@ def length_notes(summary: Summary) -> Iterator[str]:
 
 
 def _roughness_notes(summary: Summary) -> Iterator[str]:
-    titles = [scene_names.title(scene) for scene in summary.scenes if scene.rough]
-    if not titles:
+    scenes = [scene for scene in summary.scenes if scene.rough]
+    if not scenes:
         return
-    if coverage.machine(summary) in (coverage.QUIET, coverage.UNSTEADY):
-        yield f"Rough, from a disturbed window: {'; '.join(titles)}."
+    if all(coverage.has_late_client(summary, scene) for scene in scenes):
+        yield "Rough: your client started calls late, which their latency includes."
+    elif coverage.machine(summary) in (coverage.QUIET, coverage.UNSTEADY):
+        yield f"Rough, from a disturbed window: {'; '.join(map(scene_names.title, scenes))}."
     else:
         yield "Rough: the machine was busy, so disturbed windows count too. See bench doctor."
 
