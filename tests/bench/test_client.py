@@ -11,7 +11,7 @@ import pytest
 import ztransport_bench
 from tests.support.bench_budgets import ONE_RATE, summary_of, unbroken
 from tests.support.bench_results import result_of
-from ztransport_bench.host.errors import BenchError, ClientError
+from ztransport_bench.host.errors import BenchError, ClientError, HandlerError
 from ztransport_bench.plan.settings import Settings, profile_of, read
 from ztransport_bench.report import answer, check_line
 from ztransport_bench.servers import client_code
@@ -112,6 +112,10 @@ async def never_calls(node, connect):
 async def calls_nothing_known(node, connect):
     peer = await connect()
     return lambda number: peer.request("unknown", b"")
+
+async def sends_nothing_known(node, connect):
+    peer = await connect()
+    return lambda number: peer.send("unknown", b"")
 
 async def returns_nothing(node, connect):
     pass
@@ -228,6 +232,12 @@ def test_the_trial_names_a_faulty_client(client, cause):
 def test_an_exception_after_the_trial_stops_the_run():
     with pytest.raises(ClientError, match="AssertionError: planted fault"):
         measure("raises_later")
+
+
+@pytest.mark.parametrize("pattern", ["request", "cluster"])
+def test_one_way_messages_that_the_servicer_drops_stop_the_run(pattern):
+    with pytest.raises(HandlerError, match=r"messages on 'unknown' from .* are dropped"):
+        measure("sends_nothing_known", pattern=pattern)
 
 
 def test_a_client_is_the_same_until_its_own_code_changes():

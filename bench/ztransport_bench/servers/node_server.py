@@ -108,6 +108,8 @@ class Failures(logging.Handler):
         self.file = file
         self.origin = ""
         """The start of each description, which names one of several brokers."""
+        self.has_client = False
+        """Whether the user's client makes the load, which may consist of one-way messages."""
         self.reset()
 
     def reset(self) -> None:
@@ -119,10 +121,12 @@ class Failures(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         """Save an exception that the node logs, such as for a reply that is not bytes.
 
-        Dropped one-way messages are printed, because no reply reveals them.
+        No reply reveals dropped one-way messages, so they are printed, or saved if they are load.
         """
         if record.levelno >= logging.ERROR and record.exc_info and record.exc_info[1]:
             self.keep(record.exc_info[1])
+        elif _DROPPED in str(record.msg) and self.has_client:
+            self.save(record.getMessage())
         elif _DROPPED in str(record.msg) and not logging.root.handlers:
             sys.stderr.write(f"{self.origin}{record.getMessage()}\n")
 
@@ -298,6 +302,7 @@ class _Process:
                 node.handle(self._subject, handle)
             separate = f" {mistakes.SEPARATE}" if job.is_paired else ""
             self._failures.duplicate_remedy = mistakes.VARY + separate
+            self._failures.has_client = job.method == PROBE
             self._reply({"address": node.address})
 
         limits = zt.Limits(**LIMITS)
