@@ -24,7 +24,7 @@ from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan import options, variants, workloads
 from ztransport_bench.proxies import KINDS, Leg, Tool, found
 from ztransport_bench.record import Record
-from ztransport_bench.run import runner
+from ztransport_bench.run import runner, window_record
 from ztransport_bench.testbed.load_generator import Asked, Measured
 from ztransport_bench.testbed.session import Session
 
@@ -58,7 +58,7 @@ def starved() -> list[Finding]:
 
 def _generator_bound(asked: Asked, one: Measured) -> str:
     """Return the reason if a measurement was limited by the load generator, or else ""."""
-    reasons = runner.faults(asked, one)
+    reasons = window_record.list_faults(asked, one)
     return next((reason for reason in reasons if reason.startswith("generator-bound")), "")
 
 
