@@ -130,7 +130,7 @@ class Router:
         job = message.payload
         try:
             return await self.brokers.request("put", job, key=job, idempotent=True)
-        except zt.Error as error:
+        except zt.Error as error:  # This handler has done no work that a retry would repeat.
             raise error.passed_on() from None
 
 
