@@ -38,7 +38,8 @@ _KEY_MATERIAL: Final = re.compile(
 def _is_created_by_application() -> bool:
     """Whether the code that is calling an error's constructor is outside the library.
 
-    The library's own handlers, such as the broker's, mark their refusals with `Error.passed_on`.
+    The library's own handlers, such as the broker's, mark their refusals with `Error.passed_on` or
+    create them with `error_reply`.
     """
     frame = sys._getframe().f_back
     while frame is not None and frame.f_globals is globals():
@@ -126,9 +127,12 @@ class Error(Exception):
     def passed_on(self) -> Self:
         """Propagate this error unchanged to a handler's caller: ``raise error.passed_on()``.
 
-        Otherwise an error that escapes from a handler's nested call is logged. The caller gets
+        Otherwise an error that the library has raised inside a handler is logged. The caller gets
         neither its text nor a `Rejected`'s code, and `retry_safe` is false, because the handler may
-        have done work before that call.
+        have done work before the error.
+
+        An error that is passed on keeps its `retry_safe`, so a group may run the handler again. A
+        handler that has done work must pass on only `Rejected`.
         """
         self._is_passed_on = True
         return self
@@ -140,14 +144,20 @@ class Error(Exception):
         not started. The handler may have done work before that operation, so the caller gets
         "unknown".
         """
-        has_only_forwarded = self._call is not None and self._call[0] == "forward"
-        is_vouched_for = self._is_deliberate or self._is_passed_on or has_only_forwarded
-        return "unknown" if self.retry_safe and not is_vouched_for else self.retry
+        return "unknown" if self.retry_safe and not self._is_chosen() else self.retry
+
+    def _is_chosen(self) -> bool:
+        """Whether a handler that raises this error has chosen it as its reply.
+
+        An error is a reply only if the program has created it or passed it on, or if it answers a
+        forwarded request. So an error that nobody has marked stays in the handler's process.
+        """
+        is_of_a_forward = self._call is not None and self._call[0] == "forward"
+        return self._is_deliberate or self._is_passed_on or is_of_a_forward
 
     def _has_escaped(self) -> bool:
-        """Whether this error came from a call that a handler made, without `passed_on`."""
-        is_of_a_call = self._call[0] != "forward" if self._call else self.peer is not None
-        return is_of_a_call and not self._is_passed_on
+        """Whether the caller of a handler that raises this error must not see it."""
+        return not self._is_chosen()
 
     def _for_caller(self, is_exposed: bool = False) -> "Error":
         """Return what the caller of a handler gets if that raises this error."""
@@ -280,6 +290,11 @@ class Rejected(Error):
 
     def __reduce__(self) -> tuple[type["Rejected"], tuple[int, str], dict[str, object]]:
         return type(self), (self.code, self.text), self.__dict__
+
+
+def error_reply(code: int, text: str) -> Rejected:
+    """Return a `Rejected` that one of the library's own handlers means for its caller."""
+    return Rejected(code, text).passed_on()
 
 
 class QuorumMissed(Error):

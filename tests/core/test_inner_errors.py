@@ -120,6 +120,46 @@ async def test_an_address_that_a_handler_fails_to_connect_to_is_hidden_from_its_
 
 
 @pytest.mark.parametrize("call", [request, stream])
+async def test_the_addresses_of_a_group_that_is_down_are_logged_and_hidden_from_the_caller(
+    call, caplog
+):
+    async with (
+        pair(TrioBackend()) as (server, peer),
+        zt.open_group(server, ["unix:/nowhere/inner"], name="inner") as group,
+    ):
+        serve(server, "work", lambda _: group.peer_for("key"))
+        with pytest.raises(zt.ConnectionLost) as raised:
+            await call(peer, "work")
+    assert "inner" not in str(raised.value)
+    assert not raised.value.retry_safe
+    assert "the handler of 'work' failed" in caplog.text
+
+
+def created_by_the_library(kind, *arguments):
+    """Create an error as a new `raise` in the library would, which marks nothing."""
+    return eval("kind(*arguments)", {"__name__": "ztransport.new"}, locals())
+
+
+@pytest.mark.parametrize("call", [request, stream])
+@pytest.mark.parametrize(
+    "arguments", [(zt.Rejected, 2), (zt.Error,), (zt.LimitExceeded,), (zt.Overloaded,)]
+)
+async def test_an_error_of_the_library_that_nobody_has_marked_is_logged_and_hidden(
+    call, arguments, caplog
+):
+    def fail(_):
+        raise created_by_the_library(*arguments, "inner secret")
+
+    async with pair(TrioBackend()) as (server, peer):
+        serve(server, "work", fail)
+        with pytest.raises((zt.HandlerFailure, zt.Overloaded)) as raised:
+            await call(peer, "work")
+    assert "inner secret" not in str(raised.value)
+    assert not raised.value.retry_safe
+    assert "inner secret" in caplog.text
+
+
+@pytest.mark.parametrize("call", [request, stream])
 async def test_a_handlers_configuration_error_is_logged_and_hidden_from_the_caller(call, caplog):
     async with pair(TrioBackend()) as (server, peer):
         serve(server, "work", lambda _: server.connect("inner.example"))

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, TypeAlias
 
-import ztransport as zt
 from ztransport._broker import wire
+from ztransport._errors import error_reply
 
 if TYPE_CHECKING:
     from ztransport.topics import Partition, Subscription
@@ -54,7 +54,7 @@ class Gap:
             self._note_reported(subscription)
         if self.count and self._is_unaware:
             label, name = self._key
-            raise zt.Rejected(
+            raise error_reply(
                 wire.DROPPED,
                 f"{self.count} messages of {label} were dropped while {name!r} was away: subscribe"
                 " again to continue, and declare it at the broker (--subscriber) to keep them",

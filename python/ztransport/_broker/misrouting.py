@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import ztransport as zt
 from ztransport._broker import wire
 from ztransport._broker.layouts import Layouts, Share
+from ztransport._errors import error_reply
 
 if TYPE_CHECKING:
     from ztransport.topics import Topics
@@ -90,7 +91,7 @@ class Misrouting:
         self._reported[key] = None
         if len(self._reported) > _REPORTED_MAX:
             del self._reported[next(iter(self._reported))]
-        return zt.Rejected(
+        return error_reply(
             wire.MISROUTED,
             f"unread messages are in {self._describe(topic, number)}, but the gateway"
             f" {share.gateway!r} has that partition at another broker: read them at this one, and"

@@ -16,7 +16,7 @@ from ztransport._cluster import base
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS, KeyRotation
 from ztransport._cluster.views import ClusterStatistics, Member, occurred
 from ztransport._core.stream import Done
-from ztransport._errors import ConfigurationError, Error, NotSupported, Rejected
+from ztransport._errors import ConfigurationError, Error, NotSupported, error_reply
 from ztransport._ztransport import ZeebeMembers
 
 if TYPE_CHECKING:
@@ -260,7 +260,7 @@ class ZeebeCluster(base.Cluster):
         try:
             return self._machine.handle_request(time.monotonic(), subject, message.payload)
         except ValueError as error:
-            raise Rejected(REFUSED_CODE, str(error)) from None
+            raise error_reply(REFUSED_CODE, str(error)) from None
         finally:
             self._step()
 

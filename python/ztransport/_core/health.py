@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ztransport._errors import Rejected, ShuttingDown
+from ztransport._errors import ShuttingDown, error_reply
 
 if TYPE_CHECKING:
     from ztransport._core.stream import Stream
@@ -45,7 +45,7 @@ def serve(node: NodeCore, statuses: dict[str, bool]) -> None:
     def check(message: Message) -> bytes:
         service = _service(message.payload)
         if (status := status_of(service)) == SERVICE_UNKNOWN:
-            raise Rejected(NOT_FOUND, f"no handler for the service {service}")
+            raise error_reply(NOT_FOUND, f"no handler for the service {service}")
         return status
 
     async def watch(stream: Stream) -> None:
@@ -79,7 +79,7 @@ def _service(request: bytes) -> str:
     except LookupError:
         at = -1
     if at != len(request):
-        raise Rejected(INVALID_ARGUMENT, "the message is not a HealthCheckRequest")
+        raise error_reply(INVALID_ARGUMENT, "the message is not a HealthCheckRequest")
     return service.decode(errors="replace")
 
 

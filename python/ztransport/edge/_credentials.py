@@ -13,7 +13,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 import trio
 
-from ztransport._errors import ConfigurationError, Rejected
+from ztransport._errors import ConfigurationError, Rejected, error_reply
 from ztransport._security import Identity
 from ztransport._types import public
 from ztransport.edge._calls import Caller
@@ -144,4 +144,4 @@ class Remembered(Generic[Value]):
 @public("ztransport.edge.authentication")
 def refused(text: str) -> Rejected:
     """Return the error for invalid credentials: the client needs new ones."""
-    return Rejected(Status.UNAUTHENTICATED, text)
+    return error_reply(Status.UNAUTHENTICATED, text)

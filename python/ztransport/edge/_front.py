@@ -14,6 +14,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
+from ztransport._errors import error_reply
 from ztransport.edge import _watched, zeebe
 from ztransport.edge._access.interceptor import Access
 from ztransport.edge._calls import Call, Interceptor, Proceed, chained
@@ -226,7 +227,7 @@ def _read_physical_tenant(call: Call) -> None:
     # Repeated headers are joined by commas. A rule could match the joined text, while the gateway
     # uses only one of the values.
     if "," in name:
-        raise zt.Rejected(Status.INVALID_ARGUMENT, f"send one value in {zeebe.PHYSICAL_TENANT}")
+        raise error_reply(Status.INVALID_ARGUMENT, f"send one value in {zeebe.PHYSICAL_TENANT}")
     call.physical_tenant = "" if name == zeebe.DEFAULT_PHYSICAL_TENANT else name
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from ztransport._errors import Rejected
+from ztransport._errors import Rejected, error_reply
 from ztransport.edge._calls import Call, Proceed
 from ztransport.grpc import Status
 
@@ -63,13 +63,13 @@ class Guard:
             call.details["reason"] = error.text
         if isinstance(error, Rejected) and error.code == Status.UNAVAILABLE:
             may_return = call.is_retry_safe or call.has_replies
-            raise error if may_return else Rejected(Status.ABORTED, error.text)
+            raise error if may_return else error_reply(Status.ABORTED, error.text)
         raise error
 
     def poll(self, renewals: trio.Nursery, limiter: trio.CapacityLimiter, now: float) -> None:
         """Run the stream's checks once, and start reauthenticating its caller if that is due."""
         if self.until <= now:
-            self._end(Rejected(Status.UNAVAILABLE, _EXPIRED))
+            self._end(error_reply(Status.UNAVAILABLE, _EXPIRED))
         try:
             self._call.check()
         except Exception as error:

@@ -19,7 +19,7 @@ import trio
 
 from ztransport import _users
 from ztransport._backends.trio_threads import Threads
-from ztransport._errors import Rejected
+from ztransport._errors import error_reply
 from ztransport._formats.files import check_path
 from ztransport.edge._calls import Caller, Source
 from ztransport.edge._watched import Watched
@@ -55,7 +55,7 @@ class _Match(tuple[str, float]):
 async def _acquired(queue: trio.Lock | trio.CapacityLimiter) -> AsyncIterator[None]:
     """Acquire a lock or limiter. Raises `Rejected` if too many tasks are waiting for it."""
     if queue.statistics().tasks_waiting >= WAITING_MAX:
-        raise Rejected(
+        raise error_reply(
             Status.RESOURCE_EXHAUSTED, "too many passwords wait to be checked: call again later"
         )
     async with queue:
@@ -266,7 +266,7 @@ class Passwords(Basic):
                 return False
             # The password must not count, and be cached, as a wrong one.
             _logger.warning("a password cannot be checked: %s. Raise this process's limits", error)
-            raise Rejected(
+            raise error_reply(
                 Status.UNAVAILABLE, "passwords cannot be checked now: call again later"
             ) from None
 

@@ -137,7 +137,8 @@ class Gateway:
                 self._relays.remove(scope)
                 self._relay_ended.unpark_all()
         if scope.cancelled_caught:
-            raise zt.ShuttingDown(STOPPING, "unknown")  # The broker may have seen the stream.
+            # The broker may have seen the stream.
+            raise zt.ShuttingDown(STOPPING, "unknown").passed_on()
 
     def stop_relays(self) -> None:
         """End all forwarded streams with `ShuttingDown`, and refuse new ones.

@@ -12,7 +12,7 @@ import grpc
 
 from ztransport._backends.base import running
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError, Error, LimitExceeded, Rejected
+from ztransport._errors import ConfigurationError, Error, LimitExceeded, Rejected, error_reply
 from ztransport._ztransport import sole_error
 from ztransport.grpc import _peer
 from ztransport.grpc._metadata import encoded, pairs, received
@@ -60,6 +60,7 @@ class ServicerFailure(Rejected):
     def __init__(self, code: int, text: str, original: BaseException) -> None:
         super().__init__(code, text)
         self._servicer_error = original
+        self.passed_on()
 
     def _is_regular(self) -> bool:
         return False
@@ -189,7 +190,7 @@ class BaseContext:
 
     def _keep_reply(self, payload: bytes) -> None:
         if self._reply is not None:
-            raise Rejected(INTERNAL, ONE_REPLY)
+            raise error_reply(INTERNAL, ONE_REPLY)
         self._reply = payload
 
     def _set_abort(self, code: grpc.StatusCode, details: str, trailers: Pairs | None) -> Exception:
@@ -210,7 +211,7 @@ class BaseContext:
 
     def _status(self) -> Error | None:
         """Return the status that the servicer has set, unless it is OK."""
-        return Rejected(code, self._text()) if (code := self._number()) else None
+        return error_reply(code, self._text()) if (code := self._number()) else None
 
     def _status_after(self, error: BaseException) -> Error | None:
         """Return the status for a call whose servicer has raised ``error``."""
@@ -242,7 +243,7 @@ class BaseContext:
         call = self._call
         if not isinstance(call, Stream):
             if self._method.response_streaming and (response := self._reply) is None:
-                raise Rejected(INTERNAL, ONE_REPLY)
+                raise error_reply(INTERNAL, ONE_REPLY)
             return response
         if response is None or call.peer.protocol != "grpc":
             return response

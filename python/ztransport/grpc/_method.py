@@ -7,7 +7,7 @@ import inspect
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
 
-from ztransport._errors import Rejected
+from ztransport._errors import error_reply
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -68,7 +68,7 @@ def _encoded(response: bytes | str | None) -> bytes:
 def _bounded(limit: int, deserialize: Callable[[bytes], Any], payload: bytes) -> Any:
     if len(payload) > limit:
         text = f"a message of {len(payload)} bytes exceeds grpc.max_receive_message_length"
-        raise Rejected(RESOURCE_EXHAUSTED, f"{text}, which is {limit}")
+        raise error_reply(RESOURCE_EXHAUSTED, f"{text}, which is {limit}")
     return deserialize(payload)
 
 

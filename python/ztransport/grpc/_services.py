@@ -16,7 +16,7 @@ import sniffio
 
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError, Rejected
+from ztransport._errors import ConfigurationError, Rejected, error_reply
 from ztransport._ztransport import Message, sole_error
 from ztransport.config import COUNT_MAX, check_range
 from ztransport.grpc import _interceptors, _sync_call
@@ -139,7 +139,7 @@ class Services(_Base):
 
     def _method_of(self, handler: Any, known: Method | None) -> Method:
         if handler is None:
-            raise Rejected(Status.UNIMPLEMENTED, "Method not found!")
+            raise error_reply(Status.UNIMPLEMENTED, "Method not found!")
         if known is not None and handler is known.handler:
             return known
         return Method(handler, self._request_bytes_max)
@@ -223,7 +223,7 @@ class Services(_Base):
         elif method.request_streaming:
             payload = None
         elif (payload := await self._unstarted.wait(call, anext(call, None))) is None:
-            raise Rejected(Status.INTERNAL, ONE_MESSAGE)
+            raise error_reply(Status.INTERNAL, ONE_MESSAGE)
         if not self._free_slots:
             raise _exhausted()
         arguments = context, payload, self._unstarted, functools.partial(self._release, context)
@@ -262,7 +262,7 @@ grpc.aio.Server.register(Services)  # type: ignore[type-abstract]
 
 
 def _exhausted() -> Rejected:
-    return Rejected(Status.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!")
+    return error_reply(Status.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!")
 
 
 def copy_variables() -> contextvars.Context:
@@ -282,7 +282,7 @@ async def _run_async(context: Context, unstarted: Unstarted) -> Any:
     if not method.request_streaming:
         request = await unstarted.wait(context._call, anext(requests, requests))
         if request is requests:
-            raise Rejected(Status.INTERNAL, ONE_MESSAGE)
+            raise error_reply(Status.INTERNAL, ONE_MESSAGE)
     result = method.behavior(request, context)
     if not inspect.isasyncgen(result):
         return await result

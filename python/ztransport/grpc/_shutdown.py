@@ -49,7 +49,7 @@ class Unstarted:
         finally:
             is_wanted = self.claim(call)
         if not is_wanted:
-            raise ShuttingDown("the server closed before the call started", "not_started")
+            raise ShuttingDown("the server closed before the call started").passed_on()
         return result
 
     def refuse_all(self) -> None:

@@ -22,7 +22,7 @@ import grpc
 
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError, Error, Rejected, UsedAfterFork
+from ztransport._errors import ConfigurationError, Error, UsedAfterFork, error_reply
 from ztransport._security import TLSConfig
 from ztransport._ztransport import Message, Notifier
 from ztransport.config import check_seconds
@@ -121,7 +121,7 @@ class ServerContext(SyncContext):
 
     def _failure(self, error: BaseException) -> Error | None:
         if self._is_aborted:
-            return self._status() or Rejected(UNKNOWN, self._text())
+            return self._status() or error_reply(UNKNOWN, self._text())
         doing = "iterating responses" if self._is_iterating else "calling application"
         text = f"Exception {doing}: {_context.text_of(error)}"
         return self._failure_with(

@@ -22,6 +22,7 @@ import ztransport as zt
 from ztransport._broker import refusals, wire
 from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_exit, report_unseen
 from ztransport._broker.wire import Block
+from ztransport._errors import error_reply
 from ztransport._types import public
 from ztransport.topics import _declarations, _memory
 from ztransport.topics._budget import Budget
@@ -65,7 +66,7 @@ def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
     """
     if (number := metadata.get("partition")) is not None:
         if not (number.isdigit() and len(number) <= 9 and int(number) < partitions):
-            raise zt.Rejected(BAD_REQUEST, f"a partition must be a number below {partitions}")
+            raise error_reply(BAD_REQUEST, f"a partition must be a number below {partitions}")
         return int(number)
     key = metadata.get("key")
     return 0 if key is None else zlib.crc32(key) % partitions
@@ -396,7 +397,7 @@ class Partition:
         """Queue the history from ``offset`` on again, and return the first such offset kept."""
         if offset > self.end:
             text = f"{self._label} ends at offset {self.end}, before the position {offset}"
-            raise zt.Rejected(BAD_REQUEST, f"{text}: give a position from this partition, or none")
+            raise error_reply(BAD_REQUEST, f"{text}: give a position from this partition, or none")
         if self._history and offset < self.begin:
             restored = self._history.take_newest(self.begin - offset)
             self._messages[: self.begin - self._first] = restored
@@ -768,7 +769,8 @@ class Topics:
                 raise zt.Overloaded(f"{refusals.QUEUE_FULL}, or raise topics_max").passed_on()
             unread = (name for name, topic in self._topics.items() if not topic.users)
             self._reports.topic_refused(wanted, self._topics_max, unread)
-            raise zt.LimitExceeded(f"the broker has {self._topics_max} topics: topics_max")
+            text = f"the broker has {self._topics_max} topics: topics_max"
+            raise zt.LimitExceeded(text).passed_on()
         topic.forget_history()
         self._remove_if_unused(name)
         for partition in topic.partitions:
@@ -919,4 +921,4 @@ def _check_name(topic: bytes) -> None:
     except UnicodeDecodeError:
         name = ""
     if len(topic) > TOPIC_BYTES_MAX or not name:
-        raise zt.Rejected(BAD_REQUEST, f"a topic must be 1 to {TOPIC_BYTES_MAX} bytes of UTF-8")
+        raise error_reply(BAD_REQUEST, f"a topic must be 1 to {TOPIC_BYTES_MAX} bytes of UTF-8")

@@ -15,7 +15,7 @@ from opentelemetry.trace import Span
 
 from ztransport._core.opening import Opening
 from ztransport._core.stream import Stream
-from ztransport._errors import Error, HandlerFailure, Rejected
+from ztransport._errors import Error, HandlerFailure, error_reply
 from ztransport._types import Payload
 from ztransport._ztransport import Engine, Message, Reply, StreamCore
 from ztransport.grpc._status import Status
@@ -267,7 +267,7 @@ class _TracedReply:
 
     def fault(self, reason: Exception | int, text: str = "") -> None:
         self._reply.fault(reason, text)
-        self._note_sent(reason if isinstance(reason, Exception) else Rejected(reason, text))
+        self._note_sent(reason if isinstance(reason, Exception) else error_reply(reason, text))
 
     def _note_sent(self, error: Exception | None) -> None:
         served, self._served = self._served, None

@@ -23,6 +23,7 @@ from typing import Any
 
 import ztransport as zt
 from ztransport._checks import check_flag
+from ztransport._errors import error_reply
 from ztransport._formats.files import check_path
 from ztransport._types import public
 from ztransport.edge import zeebe
@@ -226,6 +227,6 @@ def _refusal(
         subject += f" in the physical tenant {physical_tenant[:RESOURCE_LENGTH_MAX]!r}"
     if caller.kind == "anonymous":
         text = f"{subject} needs credentials, and this call has none: send a token or a password"
-        return zt.Rejected(Status.UNAUTHENTICATED, f"{text}, or use a client certificate")
+        return error_reply(Status.UNAUTHENTICATED, f"{text}, or use a client certificate")
     text = f"{caller.name} may not call {subject}: no rule of the edge allows it"
-    return zt.Rejected(Status.PERMISSION_DENIED, text)
+    return error_reply(Status.PERMISSION_DENIED, text)

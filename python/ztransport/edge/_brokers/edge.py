@@ -36,6 +36,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport._cluster.base import Cluster
+from ztransport._errors import error_reply
 from ztransport._security import TLSConfig, for_both_sides
 from ztransport._types import Metadata, public
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
@@ -116,7 +117,7 @@ class Edge(Front):
         call.partition, call.wait = subject.partition, subject.wait
         if subject.job and self._may_try(call):
             if (job := await self._jobs.find(call, subject.job)) is None:
-                call.denial = zt.Rejected(Status.NOT_FOUND, f"there is no job {subject.job}")
+                call.denial = error_reply(Status.NOT_FOUND, f"there is no job {subject.job}")
             else:
                 call.resource, call.tenants = job.type, job.tenants
         elif subject.correlation is not None:

@@ -18,6 +18,7 @@ from typing import Any, Final
 import trio
 
 import ztransport as zt
+from ztransport._errors import error_reply
 from ztransport.edge import zeebe
 from ztransport.edge._calls import Call
 from ztransport.edge._forwarding import Forwarder, without_address
@@ -134,7 +135,7 @@ class Jobs(Delivery):
         wait, amount = request.requestTimeout / 1000 or POLL_SECONDS, request.maxJobsToActivate
         if amount < 1 or not request.type:
             text = "give the type of the jobs, and maxJobsToActivate of at least 1"
-            raise zt.Rejected(Status.INVALID_ARGUMENT, text)
+            raise error_reply(Status.INVALID_ARGUMENT, text)
         worker, call.is_idle = _Worker(request, amount, call, fetched), True
         await (self._wait(worker, wait) if wait > 0 else self._poll_once(call, worker))
         if fetched:
@@ -172,7 +173,7 @@ class Jobs(Delivery):
         except zt.Error as error:
             cause = without_address(call, error, "broker")
             text = f"cannot look up the type of the job {key}: {cause}. Call again later"
-            raise zt.Rejected(Status.UNAVAILABLE, text) from None
+            raise error_reply(Status.UNAVAILABLE, text) from None
         # Do not cache a miss: the job may be created later.
         return self._known(key).learn(key, name.decode(errors="replace")) if name else None
 
@@ -225,7 +226,7 @@ class Jobs(Delivery):
             try:
                 await self._activate(broker, worker)
             except (zt.ConnectFailed, zt.ConnectionLost) as down:
-                error = zt.Rejected(Status.UNAVAILABLE, without_address(call, down, "broker"))
+                error = error_reply(Status.UNAVAILABLE, without_address(call, down, "broker"))
             except zt.Error as refused:
                 error = refused
             if worker.jobs:
@@ -251,7 +252,7 @@ class Jobs(Delivery):
         try:
             jobs = zeebe.ActivateJobsResponse.FromString(answer).jobs
         except DecodeError:
-            raise zt.Rejected(Status.INTERNAL, "the broker's jobs cannot be read") from None
+            raise error_reply(Status.INTERNAL, "the broker's jobs cannot be read") from None
         if jobs:
             worker.jobs.extend([answer] if worker.is_polling else jobs)
 

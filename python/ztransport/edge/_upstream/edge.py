@@ -12,6 +12,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._checks import as_names, check_flag
 from ztransport._core.health import HEALTH
+from ztransport._errors import error_reply
 from ztransport._security import TLSConfig, for_both_sides
 from ztransport._types import public
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings, check_type
@@ -116,14 +117,14 @@ def _checked_unary(method: str) -> str:
 
 
 async def _refuse_other_protocol() -> bytes:
-    raise zt.Rejected(Status.UNIMPLEMENTED, "this edge forwards only gRPC calls")
+    raise error_reply(Status.UNIMPLEMENTED, "this edge forwards only gRPC calls")
 
 
 def _unknown_job(call: Call, key: int, *, has_tenants: bool) -> zt.Rejected:
     remedy = f"Allow {call.name} with unknown_jobs = true, or in a rule without resources"
     if has_tenants:  # allowing unknown jobs would also allow those of other tenants
         remedy = f"To keep tenants apart, {SEPARATE_TENANTS}"
-    return zt.Rejected(
+    return error_reply(
         Status.PERMISSION_DENIED,
         f"{call.caller.name or 'anonymous'} may not call {call.name} for the job {key}: its type "
         "is unknown, as it was activated before the edge restarted or through another edge "

@@ -16,6 +16,7 @@ from ztransport._errors import (
     NotSupported,
     Overloaded,
     Rejected,
+    error_reply,
 )
 from ztransport._group import calls, verdicts
 from ztransport._group.health import status_of
@@ -145,9 +146,11 @@ class Attempts(calls.Call):
             if pool.now() >= until or not self._is_worth_waiting():
                 down = [each["down"] for each in self._upstreams.described() if "down" in each]
                 if not down:
-                    raise Rejected(Status.UNAVAILABLE, "no upstream can take another call now")
+                    raise error_reply(Status.UNAVAILABLE, "no upstream can take another call now")
                 self._call.details["reason"] = "; ".join(down)
-                raise Rejected(Status.UNAVAILABLE, "no upstream is available: see the edge's log")
+                raise error_reply(
+                    Status.UNAVAILABLE, "no upstream is available: see the edge's log"
+                )
             await pool.wait(pool.changed, POLL_SECONDS)
         return replica
 
@@ -182,11 +185,11 @@ class UpstreamRoute(Route[Attempts]):
     async def choose(self, call: Call, seconds: float) -> Attempts:
         """Choose the first upstream to try. Raises `Rejected`."""
         if not is_method(call.method):
-            raise Rejected(Status.UNIMPLEMENTED, "the path of a call must be /Service/Method")
+            raise error_reply(Status.UNIMPLEMENTED, "the path of a call must be /Service/Method")
         attempts = Attempts(self._upstreams, call, seconds)
         attempts.chosen = attempts.pick() or await attempts.wait()
         if attempts.left() <= 0:
-            raise Rejected(Status.DEADLINE_EXCEEDED, "the deadline passed at the edge")
+            raise error_reply(Status.DEADLINE_EXCEEDED, "the deadline passed at the edge")
         call.is_retry_safe = call.method in REPEATABLE
         return attempts
 
@@ -231,10 +234,10 @@ class UpstreamRoute(Route[Attempts]):
             return error
         is_late = call.deadline is not None and trio.current_time() >= call.deadline
         if is_late or isinstance(error, DeadlineExceeded):
-            return Rejected(Status.DEADLINE_EXCEEDED, "the call's deadline has passed")
+            return error_reply(Status.DEADLINE_EXCEEDED, "the call's deadline has passed")
         advice = _unary_advice(call, error)
         cause = advice or without_address(call, error, "server")
-        status = Rejected(_code(call, error), f"upstream error: {cause}")
+        status = error_reply(_code(call, error), f"upstream error: {cause}")
         status.cause = f"upstream {call.details['upstream']}: {advice or error.cause}"
         call.details["reason"] = status.cause
         return needing(_remedy(error), status)

@@ -17,7 +17,7 @@ from typing import Final, Literal, Self, get_args
 import trio
 
 from ztransport import serving
-from ztransport._errors import ConfigurationError, Error, Rejected
+from ztransport._errors import ConfigurationError, Error, error_reply
 from ztransport._formats.files import check_path
 from ztransport._formats.updates import warn_if_readable
 from ztransport._types import public
@@ -202,7 +202,9 @@ class AuditLog:
 
     def _require_writable(self) -> None:
         if self.is_refusing:
-            raise Rejected(Status.UNAVAILABLE, "the audit log cannot be written: try again later")
+            raise error_reply(
+                Status.UNAVAILABLE, "the audit log cannot be written: try again later"
+            )
 
     async def save(self) -> None:
         """Write any buffered lines, and sign a checkpoint that covers all lines."""

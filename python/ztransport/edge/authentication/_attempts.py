@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from ztransport._errors import Rejected
+from ztransport._errors import error_reply
 from ztransport.edge._buckets import Buckets
 from ztransport.grpc import Status
 
@@ -36,7 +36,7 @@ class Attempts:
         # Keep only a hash, because users sometimes type their password as the name.
         key, now = hash((host, name)), trio.current_time()
         if not self._buckets.has(key, 1, now):
-            raise Rejected(Status.RESOURCE_EXHAUSTED, self._text)
+            raise error_reply(Status.RESOURCE_EXHAUSTED, self._text)
         self._buckets.take(key, 1, now)
 
     def refund(self, host: str, name: str) -> None:

@@ -23,7 +23,7 @@ from weakref import WeakKeyDictionary
 import trio
 
 import ztransport as zt
-from ztransport._errors import Rejected
+from ztransport._errors import Rejected, error_reply
 from ztransport._types import public
 from ztransport.config import check_several
 from ztransport.edge import _watched
@@ -272,7 +272,7 @@ class Authentication:
         async def renew() -> float:
             renewed = await self._prove(shown)
             if not renewed.caller.groups >= proven.caller.groups:
-                raise Rejected(Status.UNAVAILABLE, "the caller has left a group: call again")
+                raise error_reply(Status.UNAVAILABLE, "the caller has left a group: call again")
             return renewed.renew_at
 
         return Guard(check, renew, proven.renew_at, proven.until)

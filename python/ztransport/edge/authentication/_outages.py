@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from ztransport._errors import Rejected
+from ztransport._errors import Rejected, error_reply
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
@@ -93,6 +93,6 @@ class Monitored(Protocol):
 
 def unavailable() -> Rejected:
     """Return the error for a login that the directory cannot check."""
-    return Rejected(
+    return error_reply(
         Status.UNAVAILABLE, "the directory cannot check passwords now: call again later"
     )

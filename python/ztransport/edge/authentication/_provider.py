@@ -22,7 +22,7 @@ import trio
 
 from ztransport._backends.gil import Claim
 from ztransport._checks import check_given, edge_extra
-from ztransport._errors import ConfigurationError, ConnectFailed, Error, Rejected
+from ztransport._errors import ConfigurationError, ConnectFailed, Error, error_reply
 from ztransport._formats.files import check_path, parse_json, read_bytes
 from ztransport.edge._credentials import NoKeys, refused
 from ztransport.edge._misconfiguration import with_another
@@ -198,7 +198,7 @@ class Provider:
         fetched = self._known.at
         may_be_new = fetched < arrived and token_age <= arrived - fetched + self._leeway
         if self._known.problem is not None or may_be_new:
-            raise Rejected(
+            raise error_reply(
                 Status.UNAVAILABLE,
                 f"the token's key cannot be fetched from {self.issuer} now: call again later",
             )

@@ -14,7 +14,7 @@ from urllib.parse import unquote_to_bytes
 from cryptography import x509
 
 from ztransport._checks import as_names
-from ztransport._errors import ConfigurationError, Rejected
+from ztransport._errors import ConfigurationError, Rejected, error_reply
 from ztransport._security import Identity
 from ztransport._types import public
 from ztransport.config import check_choice, check_several
@@ -168,7 +168,7 @@ def _last_hop(header: bytes, proxies: tuple[str, ...]) -> str:
 
 def _invalid_header(header: str, found: str) -> Rejected:
     """Return the error for an invalid proxy header: UNAVAILABLE, as the client is not at fault."""
-    return Rejected(
+    return error_reply(
         Status.UNAVAILABLE, f"the proxy sent {found} in {header}: it must set this header itself"
     )
 

@@ -21,7 +21,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._backends.trio import Loader
 from ztransport._core import tls_reload
-from ztransport._errors import ConfigurationError, Rejected
+from ztransport._errors import ConfigurationError, Rejected, error_reply
 from ztransport._formats import addresses
 from ztransport._formats.files import as_text, parse_json
 from ztransport._security import TLSConfig
@@ -166,9 +166,9 @@ class TokenEndpoint:
     async def _issue(self, call: Call) -> bytes:
         fields = _fields(call)
         if "grant_type" not in fields:
-            raise Rejected(Status.INVALID_ARGUMENT, f"send grant_type={GRANT} in the body")
+            raise error_reply(Status.INVALID_ARGUMENT, f"send grant_type={GRANT} in the body")
         if fields["grant_type"] != GRANT:
-            raise Rejected(Status.UNIMPLEMENTED, f"the only grant_type is {GRANT}")
+            raise error_reply(Status.UNIMPLEMENTED, f"the only grant_type is {GRANT}")
         proven = await self._authenticate(call, fields)
         name = proven.caller.name
         call.caller = Caller(name, "client", "password", "file")
@@ -227,13 +227,15 @@ def _fields(call: Call) -> dict[str, str]:
         # Encoding raises for lone surrogates, which JSON can hold and UTF-8 cannot.
         "".join(value for _, value in used).encode()
     except ConfigurationError as error:
-        raise Rejected(Status.INVALID_ARGUMENT, error.text) from None
+        raise error_reply(Status.INVALID_ARGUMENT, error.text) from None
     except UnicodeError:
-        raise Rejected(Status.INVALID_ARGUMENT, "the body is not UTF-8") from None
+        raise error_reply(Status.INVALID_ARGUMENT, "the body is not UTF-8") from None
     except ValueError:
-        raise Rejected(Status.INVALID_ARGUMENT, f"the form has over {FIELDS_MAX} fields") from None
+        raise error_reply(
+            Status.INVALID_ARGUMENT, f"the form has over {FIELDS_MAX} fields"
+        ) from None
     if len(fields := dict(used)) != len(used):
-        raise Rejected(Status.INVALID_ARGUMENT, "a parameter is repeated")
+        raise error_reply(Status.INVALID_ARGUMENT, "a parameter is repeated")
     return fields
 
 

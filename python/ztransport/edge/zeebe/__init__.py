@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-import ztransport as zt
+from ztransport._errors import error_reply
 from ztransport.edge.zeebe._messages import DecodeError
 from ztransport.edge.zeebe._messages import class_of as class_of
 from ztransport.grpc import Status
@@ -65,7 +65,7 @@ def parsed(kind: Any, payload: bytes) -> Any:
     try:
         return kind.FromString(payload)
     except DecodeError:
-        raise zt.Rejected(Status.INVALID_ARGUMENT, "the message cannot be read") from None
+        raise error_reply(Status.INVALID_ARGUMENT, "the message cannot be read") from None
 
 
 @dataclasses.dataclass(slots=True)
@@ -97,7 +97,7 @@ def _key_detail(key: int) -> dict[str, object]:
 
 def _in_tenant(subject: Subject, *tenants: str) -> Subject:
     if len(tenants) > TENANTS_MAX:
-        raise zt.Rejected(Status.INVALID_ARGUMENT, f"name at most {TENANTS_MAX} tenants")
+        raise error_reply(Status.INVALID_ARGUMENT, f"name at most {TENANTS_MAX} tenants")
     if any(tenants):
         subject.details["tenant"] = ",".join(tenants)
     subject.tenants = tuple(one or DEFAULT_TENANT for one in tenants) or (DEFAULT_TENANT,)

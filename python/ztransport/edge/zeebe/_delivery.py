@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import trio
 
-from ztransport._errors import Error, Rejected, ShuttingDown
+from ztransport._errors import Error, ShuttingDown, error_reply
 from ztransport.edge import zeebe
 from ztransport.edge._calls import Call
 from ztransport.edge._forwarding import Forwarder, note_reply
@@ -47,7 +47,7 @@ class Delivery(ABC):
     async def answer(self, call: Call) -> None:
         """Serve ``ActivateJobs`` or ``StreamActivatedJobs`` until it ends, or the edge stops."""
         if call.stream is None:  # gRPC clients always open a stream; ZT/1 nodes may not
-            raise Rejected(Status.UNIMPLEMENTED, f"{call.name} answers on a stream: open one")
+            raise error_reply(Status.UNIMPLEMENTED, f"{call.name} answers on a stream: open one")
         fetched: deque[bytes] = deque()
         with trio.CancelScope() as scope:
             self._waits.add(scope)
@@ -75,7 +75,7 @@ class Delivery(ABC):
         try:
             jobs = _jobs(call, fetched)
         except DecodeError:
-            raise Rejected(Status.INTERNAL, "the jobs for this worker cannot be read") from None
+            raise error_reply(Status.INTERNAL, "the jobs for this worker cannot be read") from None
         call.check()
         # A gateway may return jobs of tenants that the request did not name: authorize those too.
         for tenant in {job.tenantId for job in jobs} - {"", *call.tenants}:
