@@ -55,7 +55,9 @@ async def test_subscribers_behind_two_gateways_have_their_own_places():
         (BOUND_IDS, [], False),
         ({**BOUND_IDS, "allowed_identities": ["!old.example"]}, [], False),
         ({**BOUND_IDS, "allowed_identities": ["**"]}, [], False),
-        ({**BOUND_IDS, "allowed_identities": ["gate-1.example"]}, [], True),
+        ({**BOUND_IDS, "allowed_identities": ["gate-1.example"]}, [], False),
+        ({**BOUND_IDS, "allowed_identities": ["*.example"]}, [], False),
+        ({**BOUND_IDS, "allowed_identities": ["gate-1.example"]}, ["gate-1"], True),
         (BOUND_IDS, ["gate-1"], True),
         (BOUND_IDS, ["other", "gate-*"], True),
         (BOUND_IDS, ["gate"], False),
@@ -70,8 +72,19 @@ async def test_a_broker_accepts_anothers_name_only_from_a_gateway(
     ):
         peer = await node.connect(broker.node.address)
         assert await may_claim(peer) == is_trusted
+        assert await may_claim(peer, b"billing#gate-1") == is_trusted
         assert await may_claim(peer, b"gate-1")
+        assert await may_claim(peer, b"gate-1#mailer")
     assert caplog.messages == []
+
+
+async def test_a_node_id_cannot_spell_the_name_of_anothers_subscriber():
+    async with (
+        roles.broker(gateways=["gate"]) as broker,
+        roles.client(broker.node.address, "billing#mailer") as peer,
+    ):
+        with pytest.raises(zt.NotAuthorized, match="node id must not contain '#'"):
+            await anext(await peer.open_stream("subscribe", b"orders"))
 
 
 @pytest.mark.parametrize("grants", [[], ["*.example"]])
@@ -81,12 +94,13 @@ async def test_a_gateway_that_binds_node_ids_forwards_only_the_names_of_listed_o
 ):
     gate = named("gate", allowed_identities=grants, **BOUND_IDS)
     async with (
-        roles.broker(**named("b0", allowed_identities=["gate.example"], **BOUND_IDS)) as broker,
+        roles.broker(gateways=["gate"], **named("b0", **BOUND_IDS)) as broker,
         roles.gateway(broker.node.address, gateways=gateways, **gate) as gateway,
         zt.open_node(None, **named("intern")) as intern,
     ):
         peer = await intern.connect(gateway.node.address)
         assert await may_claim(peer) == bool(gateways)
+        assert await may_claim(peer, b"intern#mailer")
         async with subscribe(peer, "parcels") as parcels:
             await publish(peer, "parcels", b"tea")
             assert (await anext(parcels)).payload == b"tea"

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
 import ztransport as zt
-from ztransport._broker.wire import SUBSCRIBER_KEY
+from ztransport._broker.wire import SEPARATOR, SUBSCRIBER_KEY
 
 
 class Delegation:
@@ -24,13 +24,15 @@ class Delegation:
             )
         self._patterns = tuple(map(str, patterns)) or (() if is_strict else ("*",))
 
-    def name_of(self, stream: zt.Stream) -> str | None:
-        """Return the node id of a stream's subscriber. Raises `NotAuthorized` for a false claim."""
-        own = stream.peer.node_id
-        named = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace") or own
-        if named != own and not any(fnmatchcase(own or "", one) for one in self._patterns):
-            raise zt.NotAuthorized(
-                f"{own!r} may not subscribe as {named!r}: if it is a gateway, list it in the"
-                " setting gateways (--gateway) of the server that it dials"
-            ).passed_on()
-        return named
+    def name_of(self, stream: zt.Stream) -> str:
+        """Return the name of a stream's subscriber. Raises `NotAuthorized` for a false claim."""
+        own = stream.peer.node_id or ""
+        name = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace") or own
+        is_own = name.partition(SEPARATOR)[0] == own
+        if is_own or any(fnmatchcase(own, pattern) for pattern in self._patterns):
+            return name
+        remedy = "if it is a gateway, list it in the setting gateways (--gateway) of the server"
+        remedy += " that it dials"
+        if SEPARATOR in own:  # It could otherwise take the place of another node's subscriber.
+            remedy = f"a subscriber's node id must not contain {SEPARATOR!r}; {remedy}"
+        raise zt.NotAuthorized(f"{own!r} may not subscribe as {name!r}: {remedy}").passed_on()

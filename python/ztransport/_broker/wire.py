@@ -24,7 +24,13 @@ PARTITIONS_KEY: Final = "with_partitions"
 BLOCK_KEY: Final = "subscriber_block"
 
 SUBSCRIBER_KEY: Final = "subscriber_node_id"
-"""Names the client for which a gateway subscribes."""
+"""A subscriber's name, if that is not just the peer's node id. A gateway names its client."""
+
+SEPARATOR: Final = "#"
+"""Stands between the node id and the ``name`` of a `subscribe` call in a subscriber's name."""
+
+PROGRESS: Final = b""
+"""A subscriber's message that says it is at work, although it has nothing to acknowledge yet."""
 
 LATE_KEY: Final = "subscriber_late"
 """Marks the first stream to a partition that was unreachable when its subscription began."""

@@ -86,7 +86,7 @@ SUBSCRIBERS: Final = under(
         "gateway",
         NAME,
         "Node id or pattern of a gateway, which may subscribe for others; by default any peer"
-        " may, but none with --node-identity and without --allowed-identity.",
+        " may, but none with --node-identity.",
         many=True,
         field="gateways",
     ),

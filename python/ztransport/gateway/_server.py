@@ -355,7 +355,7 @@ class Brokers:
         self._trust(())
 
     def _trust(self, gateways: Iterable[str]) -> None:
-        """Set the outer gateways. Grants do not imply any here, because they name clients too."""
+        """Set the outer gateways."""
         self._delegation = Delegation(gateways, is_strict=self._node._admission.binds_node_ids)
 
     @property
@@ -405,7 +405,7 @@ class Brokers:
             metadata[wire.GATEWAY_KEY] = self._announcer.token(follows_layout=_is_standard(self))
         # A broker's own handler may turn any stream into a subscription.
         if stream.subject == "subscribe" or wire.SUBSCRIBER_KEY in metadata:
-            metadata[wire.SUBSCRIBER_KEY] = (self._delegation.name_of(stream) or "").encode()
+            metadata[wire.SUBSCRIBER_KEY] = self._delegation.name_of(stream).encode()
         return metadata
 
     async def _keep_upstream(self, upstream: _Upstream, client: zt.Peer, address: str) -> None:
