@@ -1,5 +1,6 @@
 """A program's own streams behave through the gateway as they do without it."""
 
+import itertools
 from contextlib import asynccontextmanager
 
 import pytest
@@ -15,14 +16,14 @@ JOBS = [b"a", b"b", b"c"]
 
 
 @asynccontextmanager
-async def connected(handler, is_direct=False, **settings):
+async def connected(handler, is_direct=False, subject="jobs", **settings):
     """Yield a worker's node, and its peer that leads to a broker with the stream ``jobs``."""
     async with (
         roles.broker() as broker,
         roles.gateway(broker.node.address, **settings) as gateway,
         zt.open_node(None, cluster=roles.CLUSTER, node_id="worker", tls=None) as worker,
     ):
-        broker.node.handle_stream("jobs", handler)
+        broker.node.handle_stream(subject, handler)
         yield worker, await worker.connect((broker if is_direct else gateway).node.address)
 
 
@@ -77,6 +78,40 @@ async def test_the_broker_learns_exactly_what_a_worker_has_processed(is_direct, 
             stream.close() if end == "leave" else stream.reset(zt.Rejected(1, "failed"))
         await ended.wait()
         assert streams[0].acknowledged_count == 2
+
+
+@pytest.mark.parametrize(
+    ("subject", "end"),
+    [
+        *itertools.product(["jobs", "subscribe"], ["reset", "close", "raise", "crash"]),
+        ("jobs", "finish and reset"),
+    ],
+)
+async def test_a_handler_learns_why_its_client_has_ended_a_stream_as_it_does_directly(subject, end):
+    async def push(stream):
+        await stream.send_many(JOBS)
+        try:
+            await stream.acknowledged(3)
+        except zt.Error as error:
+            errors.append((type(error), None if end == "crash" else error.text))
+
+    errors = []
+    for is_direct in (True, False):
+        async with connected(push, is_direct, subject) as (worker, peer):
+            count, stream = len(errors), await peer.open_stream(subject)
+            await anext(stream)
+            if end == "crash":
+                crash(worker)
+            elif end == "close":
+                stream.close()
+            elif end == "raise":
+                await stream.__aexit__(KeyError, KeyError(), None)
+            else:
+                if end == "finish and reset":
+                    stream.finish()
+                stream.reset(zt.Rejected(409, "the file has changed"))
+            await until(lambda count=count: len(errors) > count)
+    assert errors[1] == errors[0]
 
 
 @both_ways

@@ -244,15 +244,20 @@ async def _acknowledge(source: zt.Stream, sink: zt.Stream) -> None:
             raise
 
 
-async def _end_subscription(client: zt.Stream, broker: zt.Stream) -> None:
-    """Have the broker release a subscriber's place if it has left on purpose, or else keep it."""
-    if client.is_closed_by_peer:
+async def _forward_end(client: zt.Stream, broker: zt.Stream) -> None:
+    """Give the broker the reason for which a relay ends early."""
+    is_subscription = client.subject == "subscribe"
+    if is_subscription and client.is_closed_by_peer:
         await broker.__aexit__(None, None, None)  # `close` would see the exception, and abort.
-    elif client.is_closed:
-        broker.reset(zt.ConnectionLost("the gateway has lost its client"))
+        return
+    try:
+        client._check_open()
+    except zt.Error as error:
+        if client._is_broken_off and not client._has_peer_left:
+            broker.reset(error.passed_on())
     else:
-        # The broker then reserves the place for a while.
-        broker.reset(zt.ShuttingDown(STOPPING).passed_on())
+        if is_subscription:  # The broker then reserves the place for a while.
+            broker.reset(zt.ShuttingDown(STOPPING).passed_on())
 
 
 class _Upstream:
@@ -275,13 +280,12 @@ class _Upstream:
         try:
             async with AsyncExitStack() as stack:
                 stack.push_async_exit(onward := await self._open(stream, metadata))
-                if is_subscription := stream.subject == "subscribe":
+                if stream.subject == "subscribe":
                     stack.enter_context(self._departures.of(stream))
                 try:
                     yield onward
                 except BaseException:
-                    if is_subscription:
-                        await _end_subscription(stream, onward)
+                    await _forward_end(stream, onward)
                     raise
         finally:
             self._streams_count -= 1
