@@ -3,6 +3,7 @@
 
 use std::iter::once;
 
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{NodeKey, Refusal};
@@ -225,7 +226,13 @@ impl StreamCore {
     }
 
     pub(crate) fn wake_reader(&self, py: Python<'_>) -> PyResult<()> {
-        let Some(token) = self.state.lock().reader.take() else {
+        let (reader, report) =
+            (self.state).with(|state| (state.reader.take(), state.readable_report.take()));
+        if let Some(report) = report {
+            (report.ready).call_method1(py, intern!(py, "append"), (report.number,))?;
+            report.notifier.get().notify(py)?;
+        }
+        let Some(token) = reader else {
             return Ok(());
         };
         self.engine().with(py, |core| core.wake([token]))

@@ -30,9 +30,10 @@ use crate::peer::ticket::Ticket;
 use crate::routing::node::NodeEntry;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
+use crate::runtime::notifier::Notifier;
 use crate::runtime::senders::Flow;
 use crate::stream::leave::Exit;
-use crate::stream::state::{Outbound, StreamCore, StreamError};
+use crate::stream::state::{Outbound, ReadableReport, StreamCore, StreamError};
 use crate::stream::table::StreamRef;
 
 /// The most messages that are sent for one locking of the engine.
@@ -261,6 +262,27 @@ impl StreamCore {
         self.report_end(py)
     }
 
+    /// Like a wait for `_readable`, but without a task: it ends by appending `number` to the deque
+    /// `ready`, and notifying. Returns `False`, having done nothing, if a read would not wait.
+    fn _report_readable_to(
+        &self,
+        py: Python<'_>,
+        ready: Py<PyAny>,
+        number: u64,
+        notifier: Py<Notifier>,
+    ) -> PyResult<bool> {
+        if self.state.with(|state| state.is_readable()) {
+            return Ok(false);
+        }
+        let report = Box::new(ReadableReport {
+            ready,
+            number,
+            notifier,
+        });
+        let _former = self.state.lock().readable_report.replace(report);
+        self.report_demand(py).map(|()| true)
+    }
+
     /// Whether this side has finished sending.
     #[getter]
     fn _is_finished(&self) -> bool {
@@ -412,13 +434,12 @@ impl StreamCore {
     /// Takes the next message. Returns `None` if none has arrived, or if the task must first yield
     /// to the event loop.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyBytes>>> {
-        let taken = self.read(py, |state| {
-            match state.chunks.is_empty() || self.engine().may_receive() {
-                true => state.take(py, false).map(Some),
-                false => Some(None),
-            }
-        });
-        taken.map(Option::flatten)
+        self.next(py, false)
+    }
+
+    /// Like `_next`, but no later read acknowledges the message.
+    fn _next_held(&self, py: Python<'_>) -> PyResult<Option<Py<PyBytes>>> {
+        self.next(py, true)
     }
 
     /// Lets large messages that arrive during the reader's next wait go straight into `target`.
@@ -483,6 +504,17 @@ impl StreamCore {
         self.advance(py)?;
         self.engine()
             .with(py, |core| core.engine.flush_credit_stream(connection, id))
+    }
+
+    /// Like `acknowledge`, but the peer is notified in batches, as it is after reads. Of `count`
+    /// messages, it acknowledges only those that were taken.
+    fn _acknowledge_lazily(&self, py: Python<'_>, count: u64) -> PyResult<()> {
+        if self.state.lock().failure.is_some() {
+            return Ok(());
+        }
+        self.engine().check_caller(py)?;
+        self.state.lock().ledger.acknowledge(count);
+        self.advance(py)
     }
 
     /// Let the reader acknowledge lazily if a queue of this size holds several of its windows.
@@ -680,6 +712,17 @@ impl StreamCore {
 }
 
 impl StreamCore {
+    #[inline(always)]
+    fn next(&self, py: Python<'_>, hold: bool) -> PyResult<Option<Py<PyBytes>>> {
+        let taken = self.read(py, |state| {
+            match state.chunks.is_empty() || self.engine().may_receive() {
+                true => state.take(py, hold).map(Some),
+                false => Some(None),
+            }
+        });
+        taken.map(Option::flatten)
+    }
+
     fn open(slf: &Bound<'_, Self>) -> PyResult<bool> {
         let (py, own) = (slf.py(), slf.get());
         let peer_handle = own.current_peer(py);

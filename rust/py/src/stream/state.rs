@@ -22,6 +22,7 @@ use crate::peer::ticket::Ticket;
 use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
+use crate::runtime::notifier::Notifier;
 use crate::runtime::senders::Flow;
 
 pub(crate) const UNPROCESSED: &str = "the peer has left the stream without processing all messages";
@@ -56,6 +57,7 @@ pub(crate) struct State {
     /// Whether a task sends a unit of parts, or waits to.
     pub(crate) has_part_senders: bool,
     pub(crate) reader: Option<u64>,
+    pub(crate) readable_report: Option<Box<ReadableReport>>,
     /// The stream to which `reader` forwards messages. The reference is weak, because the garbage
     /// collector cannot see it, and two streams may forward to each other.
     pub(crate) sink: Option<Py<PyWeakrefReference>>,
@@ -68,6 +70,14 @@ pub(crate) struct State {
     pub(crate) outbound: Option<Box<Outbound>>,
     /// A set, and the number that is added to it when the stream fails or its peer finishes.
     pub(crate) end_report: Option<(Py<PySet>, u64)>,
+}
+
+/// How one task that reads many streams learns that this one is readable.
+pub(crate) struct ReadableReport {
+    /// The deque to which `number` is appended.
+    pub(crate) ready: Py<PyAny>,
+    pub(crate) number: u64,
+    pub(crate) notifier: Py<Notifier>,
 }
 
 /// A buffer that a reader has lent for the messages that arrive during one wait.
@@ -184,6 +194,11 @@ impl State {
         let chunk = self.chunks.pop_front()?;
         self.ledger.take(chunk.bind(py).as_bytes().len(), hold);
         Some(chunk)
+    }
+
+    /// Whether a read would find a message, the end or an error.
+    pub(crate) fn is_readable(&self) -> bool {
+        !self.chunks.is_empty() || self.ended || self.left || self.failure.is_some()
     }
 
     /// Whether the stream is a gRPC call that its server has refused, and that waits for its retry.
