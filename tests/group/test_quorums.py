@@ -1,6 +1,7 @@
 """A quorum counts different nodes, and is never missed in silence."""
 
 import pickle
+import socket
 
 import pytest
 
@@ -95,3 +96,29 @@ async def test_a_request_that_fails_after_the_quorum_counts_against_its_peer(bac
         replies.pop().fault(zt.Overloaded("the disk is full"))
         await until(lambda: group.statistics()[late.address].errors)
         assert group.statistics()[late.address].calls_in_flight == 0
+
+
+@every_backend
+@pytest.mark.parametrize("limit", ["pending_calls_max", "pending_bytes_max"])
+async def test_requests_that_wait_for_a_dial_count_against_the_pending_limits(backend, limit):
+    payload, stored = bytes(100_000), []
+    sizes = {"pending_calls_max": 3, "pending_bytes_max": 3 * len(payload)}
+    limits = zt.Limits(message_bytes_max=len(payload), **{limit: sizes[limit]})
+    async with (
+        open_node(backend) as quick,
+        open_node(backend, None, limits=limits, drain_timeout=0) as client,
+    ):
+        quick.handle("put", lambda _: b"")
+        with socket.create_server(("127.0.0.1", 0)) as frozen:
+            silent = f"127.0.0.1:{frozen.getsockname()[1]}"
+            group = await zt.open_group(client, [quick.address, silent])
+            await until(lambda: group.peers)
+            for _ in range(3):
+                stored.append(await group.request_all("put", payload, quorum=1, timeout=None))
+            refused = (await group.request_all("put", payload, timeout=None))[silent]
+        assert stored == [{quick.address: b""}] * 3
+        assert isinstance(refused, zt.Overloaded)
+        assert refused.retry_safe
+        assert limit in str(refused)
+        replica = group._pool.replicas[silent]
+        await until(lambda: replica.waiting_calls == replica.waiting_bytes == 0)

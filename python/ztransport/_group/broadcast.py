@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ztransport._errors import Closed, ConfigurationError, Error, QuorumMissed
+from ztransport._errors import Closed, ConfigurationError, Error, Overloaded, QuorumMissed
 from ztransport._group.calls import Call, ask, frozen
 from ztransport._group.pool import outlast
 from ztransport._group.replica import described
@@ -23,8 +24,43 @@ REASONS_MAX: Final = 5
 """The most errors of peers that the text of a missed quorum quotes."""
 
 
+async def _wait_for_dial(call: Call, replica: Replica) -> None:
+    while replica.is_pending and await call.pool.wait(replica.dialled, call.left()):
+        pass
+
+
+async def _queue_for_dial(size: int, call: Call, replica: Replica) -> None:
+    """Wait for a dial within the pending limits, as a request does for a pooled peer.
+
+    A request outlasts a caller that has its quorum, so nothing else bounds how many wait.
+    """
+    limits = call.pool.node._limits
+    if replica.waiting_calls >= limits.pending_calls_max:
+        raise _queue_full(replica, "pending_calls_max")
+    if replica.waiting_bytes + size > limits.pending_bytes_max:
+        raise _queue_full(replica, "pending_bytes_max")
+    replica.waiting_calls += 1
+    replica.waiting_bytes += size
+    try:
+        await _wait_for_dial(call, replica)
+    finally:
+        replica.waiting_calls -= 1
+        replica.waiting_bytes -= size
+
+
+def _queue_full(replica: Replica, limit: str) -> Overloaded:
+    text = f"too much waits for a connection to {replica.name}: the limit {limit} is reached"
+    error = Overloaded(text)
+    error.remedy = f"check that peer, or raise Limits.{limit}"
+    return error
+
+
 async def at_replica(
-    call: Call, tally: Tally, position: int, attempt: Callable[[Replica], Awaitable[bytes | None]]
+    call: Call,
+    tally: Tally,
+    position: int,
+    attempt: Callable[[Replica], Awaitable[bytes | None]],
+    wait: Callable[[Call, Replica], Awaitable[None]] = _wait_for_dial,
 ) -> None:
     """Make a broadcast's call at one replica, and put its result or its error into the tally.
 
@@ -33,8 +69,8 @@ async def at_replica(
     """
     pool, (replica, _) = call.pool, tally.slot(position)
     while True:
-        while replica.is_pending and await pool.wait(replica.dialled, call.left()):
-            pass
+        if replica.is_pending:
+            await wait(call, replica)
         if not replica.is_connected or replica.peer is None:
             return tally.put(position, call.final(pool.unreachable(replica)))
         if not tally.claim(position, replica.peer):
@@ -150,8 +186,11 @@ class Tallies:
         def attempt(replica: Replica) -> Awaitable[bytes]:
             return ask(call, replica, tally.payload, tally.metadata)
 
+        wait = partial(_queue_for_dial, memoryview(tally.payload).nbytes)
         try:
-            await at_replica(call, tally, position, attempt)
+            await at_replica(call, tally, position, attempt, wait)
+        except Overloaded as error:
+            tally.put(position, call.final(error.with_traceback(None)))
         except (ConfigurationError, TypeError, ValueError) as error:
             tally.put(position, ConfigurationError(f"the metadata has become invalid: {error}"))
         except BaseException:

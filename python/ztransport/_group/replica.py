@@ -55,6 +55,8 @@ class Replica(Endpoint):
         """
         self.dialled = dialled
         """Wakes its waiters when `is_pending` ends, so that no other replica's dial does."""
+        self.waiting_calls = self.waiting_bytes = 0
+        """The requests of broadcasts that wait for that dial, and their payloads' size."""
         self.is_removed = False
         self.is_probed = False
         self.last_error: Error | None = None
