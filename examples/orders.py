@@ -21,10 +21,10 @@ async def billing(address: str) -> None:
     async with zt.open_node(None, cluster="demo", node_id="billing", tls=None) as node:
         broker = await node.connect(address)
         async with subscribe(broker, "orders") as orders:
-            async for order in orders:  # Asking for the next order acknowledges this one.
+            async for order in orders:
                 print(order.offset, order.payload)
+                orders.acknowledge()  # Without this, the order would come again.
                 if order.payload == b"coffee":
-                    orders.acknowledge()  # Leaving the block does not.
                     break
 
 

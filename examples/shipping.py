@@ -25,6 +25,7 @@ async def ship(node: zt.Node) -> None:
                 print("skipped a parcel:", error)
             with trio.CancelScope(shield=True):
                 await stored.write_bytes(parcel.position)
+            parcels.acknowledge()
 
 
 async def main() -> None:

@@ -40,7 +40,7 @@ def test_a_new_name_starts_at_the_slowest_subscriber_even_if_that_has_reconnecte
 async def test_unsubscribing_spares_another_reader_of_the_same_process(order, caplog):
     async with roles.served(Topics()) as (broker, peer):
         partition = broker.topics.partition(b"jobs", {})
-        calls = [subscribe(peer, "jobs") for _ in range(2)]
+        calls = [subscribe(peer, "jobs", name=name) for name in (None, "view")[::order]]
         subscribers = {call: await call.__aenter__() for call in calls}
         billing, view = calls[::order]
         await billing.__aexit__(None, None, None)

@@ -27,6 +27,7 @@ async def test_a_last_publish_read_and_unsubscribe_work_in_finally(partition):
             for offset in range(2):
                 assert await publish(peer, "jobs", b"last", partition=1) == offset
                 assert (await anext(jobs)).offset == offset
+                jobs.acknowledge()
             await jobs.unsubscribe()
             assert opening.cancelled()
 

@@ -46,6 +46,7 @@ async def test_each_declared_subscriber_gets_what_another_has_read(source, confi
                 async with subscribe(shop, topic) as orders:
                     await publish(shop, topic, b"first")
                     await anext(orders)
+                    orders.acknowledge()
                     await orders.unsubscribe()
                 await publish(shop, topic, b"second")
         for topic, name in PAIRS:

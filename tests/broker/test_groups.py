@@ -160,7 +160,7 @@ async def test_a_failover_waits_for_streams_although_a_new_subscription_does_not
         await until(lambda: not peer.statistics().streams_open)
         async with AsyncExitStack() as others:
             for _ in range(16):
-                await others.enter_async_context(subscribe(peer, "other"))
+                await others.enter_async_context(subscribe(peer, "other", durable=False))
             used.stop_relays()
             await used.node.drain(30)
             await until(lambda: len(group.peers) == 1)

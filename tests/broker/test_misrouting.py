@@ -81,6 +81,7 @@ async def test_a_publish_that_would_miss_a_subscriber_is_refused_and_no_other():
             await publish(wrong, "other", b"")
             await publish(right, "jobs", b"tea", partition=1)
             assert (await anext(jobs)).payload == b"tea"
+            jobs.acknowledge()
             await jobs.unsubscribe()
         async with subscribe(wrong, "jobs") as jobs:
             await publish(wrong, "jobs", b"coffee", partition=1)

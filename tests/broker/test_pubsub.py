@@ -36,7 +36,7 @@ async def served(is_direct, topics=None, **settings):
 
 
 async def take(subscriber, count):
-    return [(await anext(subscriber))[:2] for _ in range(count)]
+    return [delivery[:2] for delivery in await roles.take(subscriber, count)]
 
 
 def numbered(messages, start=0):
@@ -75,7 +75,7 @@ async def test_a_subscriber_keeps_its_place_unless_it_unsubscribes(is_direct, en
 
 
 @pytest.mark.parametrize("partitions", [1, 2])
-@pytest.mark.parametrize("ending", ["left", "acknowledged", "waiting", "raised", "unsubscribed"])
+@pytest.mark.parametrize("ending", ["left", "acknowledged", "raised", "unsubscribed"])
 async def test_only_a_block_that_ends_normally_with_an_open_message_logs_that(
     ending, partitions, caplog
 ):
@@ -86,9 +86,6 @@ async def test_only_a_block_that_ends_normally_with_an_open_message_logs_that(
                 await anext(jobs)
                 if ending == "acknowledged":
                     jobs.acknowledge()
-                elif ending == "waiting":
-                    with trio.move_on_after(0):
-                        await anext(jobs)
                 elif ending == "raised":
                     raise KeyError
                 elif ending == "unsubscribed":
@@ -98,11 +95,11 @@ async def test_only_a_block_that_ends_normally_with_an_open_message_logs_that(
 
 
 @both_routes
-async def test_unsubscribing_consumes_no_unread_message(is_direct):
+async def test_unsubscribing_consumes_no_unacknowledged_message(is_direct):
     async with served(is_direct) as (partition, peer):
         partition.append(FIVE)
         async with subscribe(peer, "jobs") as jobs:
-            await take(jobs, 2)
+            await take(jobs, 3)
             await jobs.unsubscribe()
         async with subscribe(peer, "jobs") as jobs:
             assert await take(jobs, 3) == numbered(FIVE)[2:]
@@ -157,9 +154,9 @@ async def test_a_lagging_subscriber_finishes_its_backlog_and_holds_a_place_at_th
             stop.set()
             await until(lambda: not peer.is_up)
             assert await publish(peer, "jobs", b"new") == 0
-            await trio.sleep(0.02)  # the pause between two attempts to subscribe
             assert await take(jobs, 5) == numbered(FIVE)
-            assert (topics.partition(b"jobs", {}).subscribers_count, gaps) == (1, [])
+            await until(lambda: topics.partition(b"jobs", {}).subscribers_count)
+            assert gaps == []
             assert (await take(jobs, 1), gaps) == ([(b"new", 0)], [None])
         nursery.cancel_scope.cancel()
 

@@ -55,6 +55,7 @@ class Service:
                 await trio.sleep(seconds)
                 self._process(order.payload[0], order.offset)
                 self._position = order.position if self._stores_position else None
+                orders.acknowledge()
 
     def _process(self, partition, offset):
         if (missed := offset - self.ends[partition]) >= 0:

@@ -116,7 +116,7 @@ async def test_a_polling_subscriber_logs_an_outage_once(caplog):
     assert caplog.text.count("cannot subscribe") == caplog.text.count("to 't' again") == 1
 
 
-async def test_a_polling_subscriber_does_not_stay_with_a_frozen_gateway():
+async def test_a_subscriber_does_not_stay_with_a_frozen_spare_gateway():
     limits = zt.Limits(liveness_timeout_ms=3_600_000)
     settings = {"cluster": roles.CLUSTER, "tls": None, "limits": limits, "drain_timeout": 0}
     async with AsyncExitStack() as stack:

@@ -25,7 +25,7 @@ def short_pauses(monkeypatch):
 
 
 async def offsets(subscriber, count):
-    return [(await anext(subscriber)).offset for _ in range(count)]
+    return [delivery.offset for delivery in await roles.take(subscriber, count)]
 
 
 def disagreeing(broker):
@@ -79,6 +79,7 @@ async def test_a_subscriber_fails_over_within_a_group_until_that_is_closed(parti
         await used.node.drain(30)
         await publish(group, "jobs", b"new")
         assert await offsets(jobs, 4) == [2, 3, 4, 5]
+        jobs.acknowledge()
         await group.aclose()
         with pytest.raises(zt.Closed):
             await anext(jobs)

@@ -62,10 +62,8 @@ async def test_a_stop_with_empty_queues_waits_for_no_timeout(order, state, parti
             if state != "not reading yet":
                 await publish(peer, "jobs", b"")
                 await anext(jobs)
-                async with trio.open_nursery() as reading:
-                    reading.start_soon(jobs.__anext__)
-                    await until(lambda: not any(map(len, topics)))
-                    reading.cancel_scope.cancel()
+                jobs.acknowledge()
+                await until(lambda: not any(map(len, topics)))
             task_status.started()
             if state == "waiting":
                 await anext(jobs)

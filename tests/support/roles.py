@@ -9,6 +9,7 @@ from typing import Any
 import ztransport as zt
 from ztransport.broker import OFFSET, Broker, open_broker
 from ztransport.gateway import Gateway, open_gateway
+from ztransport.pubsub import Subscriber
 from ztransport.topics import Topics
 from ztransport.topics._holds import HoldTime
 
@@ -74,9 +75,14 @@ async def offset_of(stream: zt.Stream) -> int:
     return int(offset)
 
 
-async def take(stream: zt.Stream, count: int) -> list[bytes]:
-    """Read exactly ``count`` messages, which acknowledges all but the last."""
-    return [await stream.__anext__() for _ in range(count)]
+async def take(source: zt.Stream | Subscriber, count: int) -> list[Any]:
+    """Read exactly ``count`` messages, and acknowledge all that came before the last."""
+    messages = []
+    for _ in range(count):
+        if isinstance(source, Subscriber):
+            source.acknowledge()
+        messages.append(await source.__anext__())
+    return messages
 
 
 async def drained(stream: zt.Stream) -> list[bytes]:

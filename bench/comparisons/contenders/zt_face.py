@@ -308,7 +308,14 @@ async def _drive_pubsub(loop: Face, config: Config, node: Any, address: str) -> 
     publisher, subscriber = [await node.connect(address, pooled=False) for _ in range(2)]
     async with pubsub.subscribe(subscriber, topic) as incoming:
         publish = partial(pubsub.publish, publisher, topic)
-        return await measure_publishing(config, publish, partial(_read, incoming), loop.together)
+        read = partial(_read_and_acknowledge, incoming)
+        return await measure_publishing(config, publish, read, loop.together)
+
+
+async def _read_and_acknowledge(subscriber: Any, count: int) -> None:
+    for _ in range(count):
+        await anext(subscriber)
+        subscriber.acknowledge()
 
 
 async def _read(messages: AsyncIterator[object], count: int) -> None:

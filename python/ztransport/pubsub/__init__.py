@@ -7,8 +7,13 @@
     async with subscribe(gateway, "orders") as orders:
         async for order in orders:
             print(order.offset, order.payload)
+            orders.acknowledge()
+
+`ztransport.pubsub.sync` has the same names for blocking code.
 """
 
-from ztransport.pubsub._client import Delivery, Subscriber, publish, subscribe
+from ztransport.pubsub._client import publish, subscribe
+from ztransport.pubsub._deliveries import Delivery
+from ztransport.pubsub._subscriber import Subscriber
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]

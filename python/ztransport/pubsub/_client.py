@@ -1,38 +1,37 @@
-"""`publish`, `subscribe`, and the subscriber that reads a topic."""
+"""`publish` and `subscribe`."""
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from functools import cache
 from time import monotonic
-from typing import Final, Literal, NamedTuple, Self
+from typing import Final, Literal
 from zlib import crc32
 
 import ztransport as zt
 from ztransport import Peer
+from ztransport._broker import refusals
 from ztransport._types import public
-from ztransport._ztransport import Notifier
 from ztransport.pubsub._lanes.calls import UNTRACED_REQUEST, Publish, cancel, through_peer
 from ztransport.pubsub._lanes.queues import Lanes
 from ztransport.pubsub._merge import Merge, open_merge
-from ztransport.pubsub._reader import Reader, open_reader
+from ztransport.pubsub._names import choose_name, claim
+from ztransport.pubsub._reader import OnGap
+from ztransport.pubsub._retries import RetryBudget, join_budget
 from ztransport.pubsub._source import (
     PAUSE_SECONDS_MIN,
     TEMPORARY,
+    Server,
     Source,
     encoded,
     may_be_from_broker,
     now,
 )
-
-__all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
+from ztransport.pubsub._subscriber import Subscriber
 
 _PAUSE_SECONDS_MAX: Final = 0.5
-
-_logger = logging.getLogger("ztransport.pubsub")
 
 _from_bytes: Final = int.from_bytes
 
@@ -71,7 +70,7 @@ async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
         ConnectionLost: The connection ended before the reply arrived, or ``peer`` is closed.
         Rejected: The topic's name or the partition is invalid.
         LimitExceeded: The message is too large, or the broker has too many topics.
-        ConfigurationError: Both ``key`` and ``partition`` are given.
+        ConfigurationError: Both ``key`` and ``partition`` are given, or ``peer`` is blocking.
 
     Example::
 
@@ -86,7 +85,7 @@ async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
         peer._expect_upstream_errors(may_be_from_broker)
         call = _through_group()(peer, _number(metadata) if is_routed else 0, timeout)
     elif type(peer) is not Peer or (request := Peer.request) is not Publish.request:
-        pass  # A subclass or a wrapper may override `request`, and so gets no lanes.
+        _refuse_blocking(peer)  # A subclass or a wrapper may override `request`: it gets no lanes.
     elif type(lanes := getattr(peer, "_lanes", "")) is Lanes:
         number = _number(metadata) if is_routed else 0
         if request is not UNTRACED_REQUEST or (ticket := lanes.follow(number, timeout)) is None:
@@ -108,7 +107,7 @@ async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
                 ticket.stop()
     elif lanes != peer._connection_id:
         call = through_peer(peer, _number(metadata), timeout)
-    left, pause, deadline = timeout, PAUSE_SECONDS_MIN, None
+    left, pause, deadline, budget = timeout, PAUSE_SECONDS_MIN, None, None
     try:
         while True:
             try:
@@ -117,22 +116,37 @@ async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
                     if call is None
                     else call.attempt(payload, metadata, left)
                 )
+                if budget is not None:
+                    budget.note_success()
                 return _from_bytes(reply, "little")
             except TEMPORARY as error:
                 if deadline is None:  # The loop's clock is too costly to read for every message.
                     spent = monotonic() - began
                     deadline = math.inf if timeout is None else now() + timeout - spent
-                # An attempt with too little time would time out, and leave the outcome unknown.
-                is_safe = isinstance(error, zt.Error) and error.retry_safe
-                if not is_safe or now() + 2 * pause > deadline:
+                if not (isinstance(error, zt.Error) and error.retry_safe):
                     raise
-                if await (call or peer)._closes_within(pause):
+                is_full = refusals.kind(error) is refusals.Kind.QUEUE_FULL
+                budget = (budget or join_budget(peer, metadata)) if is_full else None
+                if not (pause := await _back_off(call or peer, pause, deadline, budget)):
                     raise
             left = None if timeout is None else max(0.0, deadline - now())
-            pause = min(2 * pause, _PAUSE_SECONDS_MAX)
     finally:
         if call is not None and call.is_held:
             call.release()
+
+
+async def _back_off(
+    waiter: Publish | Server, pause: float, deadline: float, budget: RetryBudget | None
+) -> float:
+    """Wait until a publish may be retried. Return the next pause, or 0 if it must not be."""
+    # An attempt with too little time would time out, and leave the outcome unknown.
+    while now() + 2 * pause <= deadline:
+        if await waiter._closes_within(pause if budget is None else budget.jittered(pause)):
+            break
+        pause = min(2 * pause, _PAUSE_SECONDS_MAX)
+        if budget is None or budget.admits(now()):
+            return pause
+    return 0.0
 
 
 @cache
@@ -151,92 +165,14 @@ def _number(route: dict[str, bytes]) -> int:
 
 
 @public("ztransport.pubsub")
-class Delivery(NamedTuple):
-    """A message of a topic."""
-
-    payload: bytes
-    """What was published."""
-
-    offset: int
-    """Its number in its partition. Offsets restart with the broker."""
-
-    position: bytes
-    """The point after this message, at which `subscribe` can resume all that it was reading."""
-
-
-@public("ztransport.pubsub")
-class Subscriber:
-    """An asynchronous iterator of `Delivery`, which one task reads. Create one with `subscribe`."""
-
-    def __init__(self, source: Source, opened: Reader | Merge) -> None:
-        self._source, self._opened, self._reader = source, opened, opened
-        self._left = Notifier(source.server._engine)
-        self._unacknowledged: tuple[bytes, int, bytes] | None = None
-        self._leaving = 0
-        """The number of running calls of `unsubscribe`."""
-        self._is_closed = False
-
-    def __aiter__(self) -> Self:
-        """Iterate over the messages."""
-        return self
-
-    async def __anext__(self) -> Delivery:
-        """Acknowledge the previous message, and return the next. A cancelled call consumes none."""
-        reader = self._reader
-        while not self._is_closed:
-            if self._leaving:
-                await self._left.wait()
-                continue
-            self._unacknowledged = taken = reader.take()
-            if taken is not None:
-                # The constructor of a named tuple is Python code, and costs twice as much.
-                return tuple.__new__(Delivery, taken)
-            if reader.must_resume:
-                await reader.resume()
-                reader = self._proceed()
-            else:
-                await reader.wait()
-        raise StopAsyncIteration
-
-    def _proceed(self) -> Reader | Merge:
-        """Act on what a new stream has reported: added partitions, and lost messages."""
-        if isinstance(self._opened, Merge) and not (self._leaving or self._is_closed):
-            self._reader = self._opened.current()
-        self._source.raise_losses()
-        return self._reader
-
-    def acknowledge(self) -> None:
-        """Acknowledge the last message that was read. It never waits.
-
-        Asking for the next message does this too. Call it before you leave the block after a
-        message that you have processed, or that message comes again.
-        """
-        if not self._is_closed:
-            self._reader.acknowledge()
-            self._unacknowledged = None
-
-    async def unsubscribe(self) -> None:
-        """Give up the place at the broker, and end the iteration. Waits while it is unreachable.
-
-        Any task of the same event loop may call it. It acknowledges the last message that was read.
-        """
-        if self._is_closed:
-            return
-        self._leaving += 1
-        try:
-            await self._reader.leave()
-            self._is_closed = True
-        finally:
-            self._leaving -= 1
-            self._left.notify()
-
-
-@public("ztransport.pubsub")
 @asynccontextmanager
 async def subscribe(
     peer: zt.Peer | zt.Group,
     topic: str,
     *,
+    name: str | None = None,
+    durable: bool = True,
+    hold: bool = False,
     key: bytes | str | None = None,
     partition: int | Literal["all"] | None = None,
     position: bytes | None = None,
@@ -245,17 +181,24 @@ async def subscribe(
     """Subscribe to a topic or one of its partitions, for the duration of an ``async with`` block.
 
     The block begins once the broker has accepted. After an outage, the subscriber resumes where it
-    was and drops duplicates. It retries until ``peer`` is closed. A message is acknowledged when
-    the next one is requested, or by `Subscriber.acknowledge`. Leaving the block acknowledges
-    nothing.
+    was and drops duplicates. It retries until ``peer`` is closed.
 
-    The broker keeps the subscriber's place under its node id, also after the block, until
-    `Subscriber.unsubscribe`. It gives the place up if it needs the space after 20 seconds, unless
-    the subscriber is declared there.
+    Only `Subscriber.acknowledge` acknowledges. The subscriber's next block gets the messages from
+    the first unacknowledged one on.
+
+    The broker keeps the subscriber's place under its node id and ``name``, also after the block,
+    until `Subscriber.unsubscribe`. It gives the place up if it needs the space after 20 seconds,
+    unless the subscriber is declared there.
 
     Args:
         peer: A broker, a gateway in front of brokers, or a group of such gateways.
         topic: The topic's name. The broker creates it on first use.
+        name: Distinguishes several subscribers of one node and topic. Each has its own place, and
+            is declared as ``NODE_ID#NAME``. Default: none, so the node id alone is the name.
+        durable: With `False`, the place ends with the block, as suits each client of a web server.
+            Such a subscriber needs neither a name nor acknowledgements. Default: `True`.
+        hold: With `True`, any number of messages may be unacknowledged, also in several tasks.
+            Default: `False`, so each message or batch must be acknowledged before the next read.
         key: Is refused, because the broker stores no keys to filter by. Default: none.
         partition: Selects one partition by its number. By default, and with ``"all"``, it reads
             every partition, each in its own order. The block then begins without those whose
@@ -265,48 +208,67 @@ async def subscribe(
         on_gap: A function that is called or awaited before the first message after a gap. It gets
             the number of messages that the broker has dropped, or `None` if that is unknown: the
             broker has restarted, or was reached late by a subscription without a position. By
-            default, dropped messages raise `Rejected` once, and other gaps are logged.
+            default, dropped messages and a broker's crash or stop with a backlog raise `Rejected`
+            once, and other gaps are logged.
 
     Raises:
         Rejected: The topic's name or the partition is invalid, or ``position`` is beyond the
-            partition's end. With the code 2, messages were dropped, and with 3, the gateway hides
+            partition's end. With the code 2, messages are lost, and with 3, the gateway hides
             some. Reading can raise those two as well, and can continue afterwards.
-        LimitExceeded: The broker has too many topics.
+        Overloaded: A gateway or a broker has no capacity for another subscription.
+        LimitExceeded: The broker has too many topics, or the connection too many streams.
         Closed: ``peer`` is closed.
         NotSupported: The server is no broker or gateway.
-        ConfigurationError: ``key`` is given, or ``position`` is not a position of this kind of
-            subscription.
+        ConfigurationError: Another block of this node reads the topic under this name, ``key`` is
+            given, ``position`` is not a position of this kind of subscription, or ``peer`` is
+            blocking. Reading raises it while the last message is unacknowledged, unless ``hold``.
 
     Example::
 
         async with pubsub.subscribe(broker, "orders") as orders:
             async for order in orders:
                 print(order.offset, order.payload)
+                orders.acknowledge()
     """
     if key is not None:
         raise zt.ConfigurationError(
             "a subscription cannot select a key, because a partition has the messages of many: give"
             " each key a topic, or pass the partition's number"
         )
-    with closing(Source(peer, topic, _PAUSE_SECONDS_MAX)) as source:
-        async with (
-            open_merge(source, position, on_gap, is_all=partition == "all")
-            if partition is None or partition == "all"
-            else open_reader(source, partition, position, on_gap)
-        ) as opened:
-            subscriber = Subscriber(source, opened)
-            try:
-                subscriber._proceed()
-                yield subscriber
-                if (last := subscriber._unacknowledged) and not subscriber._is_closed:
-                    _logger.warning(
-                        "the message at offset %d of %r is not acknowledged, and will come again:"
-                        " if it is processed, call acknowledge() before you leave the block",
-                        last[1],
-                        topic,
-                    )
-            finally:
-                subscriber._is_closed = True
+    _refuse_blocking(peer)
+    async with open_subscription(
+        peer, topic, name, durable=durable, partition=partition, position=position, on_gap=on_gap
+    ) as merge:
+        yield (subscriber := Subscriber(merge, durable=durable, hold=hold))
+        if durable and not merge.is_closed:
+            subscriber._warn_of_unacknowledged(topic)
+
+
+@asynccontextmanager
+async def open_subscription(
+    server: Server,
+    topic: str,
+    name: str | None,
+    *,
+    durable: bool,
+    partition: object,
+    position: object,
+    on_gap: OnGap | None,
+) -> AsyncIterator[Merge]:
+    """Subscribe during the block, for the async or the blocking `subscribe`."""
+    name = choose_name(name, durable=durable)
+    async with claim(server, topic, name, None if partition == "all" else partition) as identity:
+        with closing(
+            Source(server, topic, identity, _PAUSE_SECONDS_MAX, durable=durable)
+        ) as source:
+            async with open_merge(source, partition, position, on_gap) as merge:
+                yield merge
+
+
+def _refuse_blocking(peer: object) -> None:
+    # The test is by name, because importing the blocking API would slow down every program.
+    if any(kind.__module__.startswith("ztransport.sync") for kind in type(peer).__mro__):
+        raise zt.ConfigurationError("this peer is blocking: use ztransport.pubsub.sync with it")
 
 
 def _route(key: bytes | str | None, partition: int | None) -> dict[str, bytes]:

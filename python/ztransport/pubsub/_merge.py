@@ -1,35 +1,27 @@
-"""A client's subscription to all partitions of a topic."""
+"""Reads the partitions of one subscription round robin, and keeps their streams open."""
 
 from __future__ import annotations
 
-import math
-import time
+import random
 from collections import deque
-from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
+from time import monotonic
 from typing import Final
 
 import ztransport as zt
 from ztransport._backends import base
-from ztransport._broker.wire import BAD_REQUEST, PARTITIONS, PARTITIONS_QUERY, POSITION
+from ztransport._broker.wire import BAD_REQUEST, PARTITIONS_QUERY, POSITION
 from ztransport._ztransport import Notifier
-from ztransport.pubsub._reader import Reader
-from ztransport.pubsub._source import Source, abandon
+from ztransport.pubsub import _positions
+from ztransport.pubsub._deliveries import Delivery, Receipt
+from ztransport.pubsub._reader import OnGap, Reader
+from ztransport.pubsub._source import Source
+from ztransport.pubsub._turns import Turns
 
-_MARK: Final = b"*"
-"""The first byte of a topic's position. The position of each partition follows."""
-
-_UNKNOWN: Final = b"\xff" * POSITION.size
-"""The position of a partition whose broker has not been reached yet."""
-
-_ADDED: Final = bytes(POSITION.size)
-"""The position of a partition that a stored position lacks. It is in no broker's epoch, so the
-partition is read from its oldest message, and a gap is reported.
-"""
-
-_SLICE_SECONDS: Final = 0.001
-"""How long one partition is read while others have messages. A switch costs an acknowledgement."""
+_PROGRESS_SECONDS: Final = 0.5
+"""How often the partitions that await their turn tell their brokers that the subscriber works."""
 
 _SILENCE_SECONDS: Final = 2.0
 """How long `subscribe` waits for an unresponsive broker, once another has accepted."""
@@ -37,232 +29,309 @@ _SILENCE_SECONDS: Final = 2.0
 _QUERY_SECONDS: Final = 0.05
 """How long partition 0 may take to report the number of partitions, before the server is asked."""
 
+_random: Final = random.SystemRandom()  # A program's own seed would repeat one order in each run.
+
+# The constructor of a named tuple is Python code, and costs twice as much.
+_new_tuple: Final = tuple.__new__
+_pack: Final = POSITION.pack
+_pack_into: Final = POSITION.pack_into
+
 
 class Merge:
-    """Reads several partitions round robin, with the methods of a `Reader`.
+    """The readers of one `subscribe` call. A message costs the same with any number of them.
 
-    Each reader is either *ready*, and then belongs to the subscriber's task, or waits in a
-    background task of its own. So an unreachable broker delays no other partition.
+    Each reader's number is in one of three places: in `_ready`, at its empty stream, which appends
+    it to `_ready` when something arrives, or in `_parked` while it has no stream.
+
+    Background tasks only open streams, so an unreachable broker delays no other partition. They
+    start when the program reads or acknowledges, so a program that hangs stays disconnected.
     """
 
     def __init__(
-        self,
-        source: Source,
-        position: bytes,
-        on_gap: Callable[[int | None], object] | None,
-        loop: base.Loop,
-        stack: ExitStack,
+        self, source: Source, position: bytes, on_gap: OnGap | None, loop: base.Loop
     ) -> None:
-        self._source, self._on_gap, self._loop, self._stack = source, on_gap, loop, stack
-        self._stored = _split(position)
-        self._is_plain = len(position) % POSITION.size == 0
-        """Whether positions have no `_MARK` while there is only one partition."""
-        self._readers: list[Reader] = []
-        self._unwatched: list[int] = []
-        """The readers without a task: at first, and after a program has cancelled all tasks."""
-        self._position = bytearray(_MARK)
+        self._source, self._on_gap, self._loop = source, on_gap, loop
+        self._stored = _positions.split(position)
+        self._position = bytearray(_positions.MARK)
+        self._is_plain = _positions.is_plain(position)
+        """Whether positions are those of a single partition. They are until there are more."""
+        self._is_whole = False
+        self.readers: list[Reader] = []
+        self.last_number = 0
+        """The reader of the message that `take` has returned last."""
         self._ready: deque[int] = deque()
-        self._exhausted: list[Notifier] = []
-        self._changed = Notifier(loop.engine)
+        self._parked: set[int] = set()
+        self._ended: set[int] = set()
+        """The readers that may need a new stream. Their streams add them when they end."""
+        self._openings: dict[int, ExitStack] = {}
+        """The background task that has last opened each reader's stream."""
+        self._opening: set[int] = set()
         self._untried: set[int] = set()
-        self._switch_at = -math.inf
+        self._changed = Notifier(loop.engine)
+        self.turns = Turns(loop.engine)
+        """The tasks that wait for a message."""
+        self._report_at = 0.0
         self._error: Exception | None = None
+        self._is_leaving = self.is_closed = False
+        self._is_halted = False
+        """Whether `take` returns nothing: there is an error, or the subscription is ending."""
 
-    async def watch(self, number: int) -> None:
-        """Mark a reader as ready whenever it has messages or a new stream. Runs until cancelled."""
-        reader, on_tried = self._readers[number], partial(self._on_tried, number)
+    def take(self) -> Delivery | None:
+        """Return a message that has arrived. After `None`, call `wait_for_message`."""
+        if self._ended:
+            self._reopen_ended()
+        ready = self._ready
+        while ready and not self._is_halted:
+            reader = self.readers[number := ready[0]]
+            try:
+                payload = reader.take()
+            except zt.Error as error:  # The caller may already have part of a batch.
+                self._fail(error)
+                break
+            if payload is None:
+                if self._set_aside(number, reader):
+                    continue
+                break
+            self.last_number, cursor = number, reader.cursor
+            offset = cursor.next_offset
+            if self._is_plain:
+                return _new_tuple(Delivery, (payload, offset - 1, _pack(offset, cursor.epoch)))
+            ready.rotate(-1)
+            if monotonic() >= self._report_at:
+                self._report_progress()
+            _pack_into(self._position, 1 + 16 * number, offset, cursor.epoch)
+            return _new_tuple(Delivery, (payload, offset - 1, bytes(self._position)))
+        return None
+
+    def _set_aside(self, number: int, reader: Reader) -> bool:
+        """Remove a reader without a message from `_ready`, unless it needs `wait_for_message`."""
+        if (feed := reader.feed) is not None:
+            if not feed.stream._report_readable_to(self._ready, number, self._changed):
+                return False  # The task's time slice is used up.
+        elif reader.must_resume:
+            return False
+        else:
+            self._parked.add(number)
+            self._ended.add(number)
+        self._ready.popleft()
+        return True
+
+    def receipt(self, delivery: Delivery) -> Receipt:
+        """Return the receipt of the message that `take` has returned last."""
+        return delivery, self.last_number, self.readers[self.last_number].cursor
+
+    def complete_batch(self, first: Delivery, count_max: int) -> list[Receipt]:
+        """Return the receipts of the last message, and of further ones that have arrived."""
+        receipts = [self.receipt(first)]
+        while len(receipts) < count_max and (delivery := self.take()) is not None:
+            receipts.append(self.receipt(delivery))
+        return receipts
+
+    def acknowledge(self, receipts: Iterable[Receipt]) -> None:
+        """Acknowledge messages, in any order."""
+        for delivery, number, cursor in receipts:
+            self.readers[number].acknowledge(delivery.offset, cursor)
+        if self._ended:
+            self._reopen_ended()
+        if not self._is_plain and monotonic() >= self._report_at:
+            self._report_progress()
+
+    def _report_progress(self) -> None:
+        self._report_at = monotonic() + _PROGRESS_SECONDS
+        ready = set(self._ready)
+        for number, reader in enumerate(self.readers):
+            reader.report_progress(has_unread=number in ready)
+
+    async def wait_for_message(self, until: Callable[[], bool] = bool) -> Delivery | None:
+        """Return the next message, or `None` at the end. Several tasks get theirs in turn.
+
+        It also returns `None` if ``until`` returns true after a gap.
+        """
+        turns = self.turns
+        while turns.is_taken:
+            await turns.wait()
+        turns.is_taken = True
         try:
-            if number in self._ready:
-                await self._exhausted[number].wait()
-            while True:
-                await reader.wait(on_tried)
-                self._ready.append(number)
-                on_tried()
-                await self._exhausted[number].wait()
-        except Exception as error:
-            self._error = self._error or error
+            while (delivery := self.take()) is None and not self.is_closed:
+                if self._error is not None:
+                    raise self._error
+                if self._is_leaving or not self._ready:
+                    self._reopen_ended()
+                    await self._changed.wait()
+                elif self.readers[self._ready[0]].must_resume:
+                    await self._resume([self._ready[0]])
+                    if until():
+                        break
+                else:
+                    await base.running().sleep(0)
+                    self._loop.engine.renew_slice()
+            return delivery
         finally:
-            self._unwatched.append(number)
-            self._changed.notify()
+            turns.release()
 
-    def _keep_watching(self) -> None:
-        while self._unwatched and self._error is None:
-            watch = partial(self.watch, self._unwatched.pop(0))
-            self._stack.enter_context(self._loop.running(watch))
+    async def _resume(self, numbers: Iterable[int]) -> None:
+        """Switch readers to their new streams, and act on what those report."""
+        await self._resume_each(numbers)
+        if self._source.dropped:  # One error is enough for all partitions.
+            await self._resume_each(list(self._ready))
+        if self._is_whole:
+            self._add_readers(self._source.partitions)
+            self._reopen_ended()
+        self._source.raise_losses()
 
-    def _on_tried(self, number: int) -> None:
+    async def _resume_each(self, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            if (reader := self.readers[number]).must_resume:
+                await reader.resume()
+                _positions.store(self._position, number, reader.cursor)
+
+    def _reopen_ended(self) -> None:
+        while self._ended:
+            number = self._ended.pop()
+            is_needed = self.readers[number].needs_stream and number not in self._opening
+            if is_needed and self._error is None and not self.is_closed:
+                self._opening.add(number)
+                (stack := self._openings.setdefault(number, ExitStack())).close()
+                stack.enter_context(self._loop.running(partial(self._reopen, number)))
+
+    async def _reopen(self, number: int) -> None:
+        reader = self.readers[number]
+        try:
+            await reader.reopen(partial(self._note_tried, number))
+        except Exception as error:
+            self._fail(error)
+        finally:
+            self._opening.remove(number)
+            if (feed := reader.newest) is None:  # A program may cancel all tasks, and read on.
+                self._ended.add(number)
+            else:
+                feed.stream._report_end_to(self._ended, number)
+                self._unpark(number)
+            if self.is_closed:
+                reader.close()
+            self._note_tried(number)
+
+    def _unpark(self, number: int) -> None:
+        if number in self._parked:
+            self._parked.remove(number)
+            self._ready.append(number)
+
+    def _note_tried(self, number: int) -> None:
         self._untried.discard(number)
         self._changed.notify()
 
-    async def begin(self) -> None:
+    def _fail(self, error: Exception) -> None:
+        self._error, self._is_halted = self._error or error, True
+        self._changed.notify()
+
+    async def _wait_for_change(self) -> None:
+        self._reopen_ended()
+        if self._error is None:
+            await self._changed.wait()
+        if self._error is not None:
+            raise self._error
+
+    def _add_reader(self, partition: object, position: bytes) -> None:
+        number = len(self.readers)
+        self.readers.append(Reader(self._source, partition, position, self._on_gap))
+        self._position += position or _positions.UNKNOWN
+        for numbers in (self._parked, self._ended, self._untried):
+            numbers.add(number)
+
+    def _add_readers(self, count: int) -> None:
+        if self._is_plain and count > 1:
+            self._is_plain = False
+            _positions.store(self._position, 0, self.readers[0].cursor)
+        missing = _positions.ADDED if self._stored or self._source.is_established else b""
+        for number in range(len(self.readers), count):
+            self._add_reader(
+                number, self._stored[number] if number < len(self._stored) else missing
+            )
+
+    async def begin(self, partition: object) -> None:
         """Wait until one partition is subscribed, and each other one is too or has failed once."""
-        await self._count_partitions()
+        self._is_whole = partition is None
+        if self._is_whole:
+            await self._add_all_readers()
+        else:
+            self._add_reader(partition, b"".join(self._stored))
+        while not self._ready:
+            await self._wait_for_change()
+        wait = base.running().wait_bounded
+        while self._untried and self._error is None:
+            self._reopen_ended()
+            if not await wait(self._changed.wait(), _SILENCE_SECONDS, shield=False):
+                break
+        if self._error is not None:
+            raise self._error
+        self._source.is_established = True
+        # A program that reads only a few messages in each run must not favour one partition.
+        self._ready.rotate(_random.randrange(len(self._ready)))
+        await self._resume(list(self._ready))
+
+    async def _add_all_readers(self) -> None:
+        """Wait for partition 0's first message, or for a gateway's answer if that is delayed."""
+        self._add_readers(1)
+        with self._loop.running(self._query):
+            while not self._source.partitions:
+                await self._wait_for_change()
+        self._source.end_attempt(PARTITIONS_QUERY["partition"], is_subscribed=True)
         if len(self._stored) > (count := self._source.partitions):
             text = f"the position is of {len(self._stored)} partitions, but the topic has {count}"
             raise zt.Rejected(BAD_REQUEST, f"{text}: give a position from this topic, or none")
         self._add_readers(count)
-        self._keep_watching()
-        while not self._ready:
-            await self.wait()
-        wait = base.running().wait_bounded
-        while self._untried and self._error is None:
-            if not await wait(self._changed.wait(), _SILENCE_SECONDS, shield=False):
-                break
-        await self.wait()
-        await self._resume_all()
-
-    async def _count_partitions(self) -> None:
-        """Wait for partition 0's first message, or for a gateway's answer if that is delayed."""
-        self._add_readers(1)
-        self._keep_watching()
-        with self._loop.running(self._query):
-            while not self._source.partitions:
-                await self.wait()
-        self._source.end_attempt(PARTITIONS_QUERY["partition"], is_subscribed=True)
 
     async def _query(self) -> None:
         await base.running().wait_bounded(self._changed.wait(), _QUERY_SECONDS, shield=False)
         if not self._source.partitions and self._error is None:
             with suppress(zt.Error):  # Partition 0 will bring the number, or the same error.
-                await _query_partitions(self._source)
+                await self._source.query_partitions()
                 self._changed.notify()
 
-    def _add_readers(self, count: int) -> None:
-        missing = _ADDED if self._stored or self._source.is_established else b""
-        for number in range(len(self._readers), count):
-            position = self._stored[number] if number < len(self._stored) else missing
-            self._readers.append(Reader(self._source, number, position, self._on_gap))
-            self._exhausted.append(Notifier(self._loop.engine))
-            self._position += position or _UNKNOWN
-            self._unwatched.append(number)
-            self._untried.add(number)
+    async def leave(self) -> None:
+        """Unsubscribe from all partitions. If that is cancelled, the subscription continues."""
+        while self._is_leaving:
+            await self._changed.wait()
+        if self.is_closed:
+            return
+        self._is_leaving = self._is_halted = True
+        try:
+            for reader in self.readers:
+                reader.begin_leaving()
+            for number, reader in enumerate(self.readers):
+                while not (await reader.try_leaving() or self.is_closed):
+                    self._ended.add(number)
+                    await self._wait_for_change()
+            self.close()
+        finally:
+            self._stop_leaving()
 
-    def current(self) -> Reader | Merge:
-        """Begin to read partitions that were added, and return what the subscriber must read.
-
-        That is the reader of an only partition itself, which stays ready. It is faster, and its
-        positions are those of a single partition.
-        """
-        if len(self._readers) == 1:
-            if self._is_plain and self._source.partitions == 1:
-                return self._readers[0]
-            self._store(0, self._readers[0].position)
-        self._add_readers(self._source.partitions)
-        self._keep_watching()
-        return self
+    def _stop_leaving(self) -> None:
+        self._is_leaving, self._is_halted = False, self.is_closed or self._error is not None
+        for number, reader in enumerate(self.readers):
+            reader.stay()
+            self._ended.add(number)
+        self._changed.notify()
 
     def close(self) -> None:
-        """End the streams, and keep the places."""
-        self._changed.notify()  # Another task may still be reading.
-        for reader in self._readers:
+        """End the streams and the background tasks, and the reads of other tasks."""
+        self.is_closed = self._is_halted = True
+        self._source.close()
+        for stack in self._openings.values():
+            stack.close()
+        for reader in self.readers:
             reader.close()
-
-    def take(self) -> tuple[bytes, int, bytes] | None:
-        """Acknowledge the previous message, and return the next of any partition."""
-        ready = self._ready
-        if len(ready) > 1 and (now := time.monotonic()) >= self._switch_at:
-            self._switch_at = now + _SLICE_SECONDS
-            self.acknowledge()
-            ready.rotate(-1)
-        while ready and self._error is None and not self.must_resume:
-            if (taken := self._readers[ready[0]].take()) is not None:
-                self._store(ready[0], taken[2])
-                return taken[0], taken[1], bytes(self._position)
-            self._exhausted[ready.popleft()].notify()
-        return None
-
-    async def wait(self) -> None:
-        """Wait until a partition may be ready, and raise the error that has ended any."""
-        self._keep_watching()
-        if not self._ready and self._error is None:
-            await self._changed.wait()
-        if self._error is not None:
-            raise self._error
-
-    @property
-    def must_resume(self) -> bool:
-        """Whether the current partition has a new stream."""
-        return bool(self._ready) and self._readers[self._ready[0]].must_resume
-
-    async def resume(self) -> None:
-        """Switch the current partition to its new stream."""
-        await self._resume(self._ready[0])
-        if self._source.dropped:  # One error is enough for all partitions.
-            await self._resume_all()
-
-    async def _resume_all(self) -> None:
-        for number in list(self._ready):
-            if self._readers[number].must_resume:
-                await self._resume(number)
-
-    async def _resume(self, number: int) -> None:
-        await self._readers[number].resume()
-        self._store(number, self._readers[number].position)
-
-    def _store(self, number: int, position: bytes) -> None:
-        start = len(_MARK) + number * POSITION.size
-        self._position[start : start + POSITION.size] = position
-
-    def acknowledge(self) -> None:
-        """Acknowledge the current partition's messages. `take` has acknowledged the others."""
-        if self._ready:
-            self._readers[self._ready[0]].acknowledge()
-
-    async def leave(self) -> None:
-        """Unsubscribe from all partitions."""
-        for reader in self._readers:
-            reader.begin_leaving()
-        for reader in self._readers:
-            await reader.leave()
         self._changed.notify()
 
 
 @asynccontextmanager
 async def open_merge(
-    source: Source, position: object, on_gap: Callable[[int | None], object] | None, *, is_all: bool
+    source: Source, partition: object, position: object, on_gap: OnGap | None
 ) -> AsyncIterator[Merge]:
-    """Subscribe to all partitions during the block. With ``is_all``, positions have a `_MARK`."""
-    position = position or (_MARK if is_all else b"")
-    if not isinstance(position, bytes) or not (
-        position[: len(position) % POSITION.size] == _MARK or len(position) in {0, POSITION.size}
-    ):
-        raise zt.ConfigurationError("position must be a Delivery.position, or None")
-    # A stored position that lacks a partition is of a subscription that still waits for it.
-    source.is_continued = b"" in _split(position)
-    source.has_waited = source.is_continued or not source.is_up
-    if is_all and len(position) == POSITION.size:
-        # It may be of any partition, and would make partition 0 skip messages.
-        await _query_partitions(source)
-        if source.partitions != 1:
-            raise zt.ConfigurationError(
-                f"the position is of one partition, but the topic has {source.partitions}: if it is"
-                ' that of partition 0, leave out partition="all"'
-            )
-        position = _MARK + position
+    """Subscribe during the block: to one partition, or to all if that is `None` or ``"all"``."""
+    start = await _positions.prepare(source, partition, position)
     # The loop's background tasks, because a nursery would wrap the block's exceptions in a group.
     async with base.running().serving(None) as loop:
-        with ExitStack() as stack:
-            merge = Merge(source, position, on_gap, loop, stack)
-            stack.callback(merge.close)
-            await merge.begin()
-            source.is_established = True
+        with closing(Merge(source, start, on_gap, loop)) as merge:
+            await merge.begin(None if partition == "all" else partition)
             yield merge
-
-
-async def _query_partitions(source: Source) -> None:
-    """Learn the number of partitions without subscribing to any."""
-
-    def failed() -> None:
-        source.has_waited = True
-
-    stream, first = await source.open_patiently(lambda: PARTITIONS_QUERY, failed)
-    abandon(stream)
-    if len(first) == PARTITIONS.size:
-        source.note_partitions(*PARTITIONS.unpack(first))
-
-
-def _split(position: bytes) -> list[bytes]:
-    size = POSITION.size
-    starts = range(len(position) % size, len(position), size)
-    parts = (position[start : start + size] for start in starts)
-    return [b"" if part == _UNKNOWN else part for part in parts]

@@ -1,29 +1,24 @@
-"""A client's subscription to one partition, which reopens its stream after each outage."""
+"""A client's subscription to one partition, which outlasts its streams."""
 
 from __future__ import annotations
 
 import inspect
+import logging
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing, suppress
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TypeAlias
 
 import ztransport as zt
-from ztransport._backends import base
-from ztransport._broker.wire import (
-    AGE,
-    AGE_KEY,
-    GAPS_KEY,
-    LATE_KEY,
-    MISROUTED,
-    PARTITIONS,
-    PARTITIONS_KEY,
-    POSITION,
-    POSITION_KEY,
-    RAISES,
-    RESUMES,
-)
-from ztransport._ztransport import Notifier
-from ztransport.pubsub._source import INTERRUPTED, Source, abandon, now
+from ztransport._broker import refusals, wire
+from ztransport._broker.wire import AGE, PARTITIONS, POSITION
+from ztransport.pubsub._deliveries import Cursor
+from ztransport.pubsub._source import INTERRUPTED, Source, now
+
+OnGap: TypeAlias = Callable[[int | None], object]
+
+_logger = logging.getLogger("ztransport.pubsub")
 
 
 class Feed:
@@ -33,8 +28,7 @@ class Feed:
         self.stream = stream
         self.start, self.epoch = POSITION.unpack_from(first)
         self.offset: int = self.start
-        self.first_new = 0
-        """The offset of the first message that is no duplicate."""
+        """The offset of the stream's next message."""
         self.is_finished = False
         """Whether the client has finished its side of the stream, which unsubscribes."""
         self.may_skip = self.start > 0
@@ -42,278 +36,282 @@ class Feed:
         self.dropped = 0
         """The number of the subscriber's messages that the broker reports as dropped."""
 
-    def acknowledge(self) -> None:
-        """Acknowledge the first message, and all that were taken since."""
-        with suppress(zt.Rejected, *INTERRUPTED):
-            self.stream.acknowledge(1 + self.offset - self.start)
-
     def has_ended(self) -> bool:
         """Whether nothing more will arrive. Messages may still be unread."""
         return self.stream._is_closed or self.stream.is_peer_finished
 
+    def error(self) -> zt.Error | None:
+        """Return the error that has ended the stream, even if messages are still unread."""
+        try:
+            self.stream._check_open()
+        except zt.Error as error:
+            return error.with_traceback(None)
+        return None
+
 
 class Reader:
-    """Reads one partition: call `take`, and whenever that has nothing, `resume` or else `wait`.
+    """Reads one partition: call `take`, `resume` if it `must_resume`, and `reopen` if it needs to.
 
-    Another task may do the waiting, because that consumes no message and calls no user code.
+    Another task may reopen it, because that consumes no message and calls no user code.
 
     A reader without a position cannot count what it has missed. If it reaches its broker *late*,
     others may have consumed messages that were queued after `subscribe` was called. It then asks
     for the oldest message that is kept, and reports a gap unless the broker rules one out.
     """
 
+    cursor: Cursor
+
     def __init__(
-        self,
-        source: Source,
-        partition: object,
-        position: bytes,
-        on_gap: Callable[[int | None], object] | None,
+        self, source: Source, partition: object, position: bytes, on_gap: OnGap | None
     ) -> None:
         self._source, self._on_gap = source, on_gap
         self._partition = str(partition).encode()
-        self.position = position
-        """The position after the last message that was returned; empty while it is unknown."""
+        self.cursor = Cursor(*POSITION.unpack(position)) if position else Cursor(0, b"")
+        """Its epoch is empty while the position is unknown."""
         self.feed: Feed | None = None
-        self._successor: Feed | None = None
-        """The stream that is read once `feed` has no more messages."""
+        self._successors: deque[Feed] = deque()
+        """The streams that follow a gap. Each is read once those before it are exhausted."""
+        self._broken_epoch: bytes | None = None
+        """The epoch of the last stream, if its broker may have had further messages."""
         self._retry_at = -math.inf
-        self._is_late = self._has_begun = False
+        self._reported = -1
+        """The committed offset at the last call of `report_progress`."""
+        self._is_late = self._has_begun = self._has_left = False
         source.add_readers(1)
-        self.must_resume = False
-        """Whether `feed` is exhausted, and its successor is open."""
-        self._is_waiting = self._is_leaving = self._has_left = self._is_closed = False
-        self._idle: Notifier | None = None
-        """Wakes the tasks that wait for another one to stop using the streams."""
 
-    def take(self) -> tuple[bytes, int, bytes] | None:
-        """Acknowledge the previous message, and return the next with its offset and position."""
+    @property
+    def must_resume(self) -> bool:
+        """Whether `feed` is exhausted, and its successor is open."""
+        return self.feed is None and bool(self._successors)
+
+    @property
+    def newest(self) -> Feed | None:
+        """The stream that was opened last, unless it is exhausted."""
+        return self._successors[-1] if self._successors else self.feed
+
+    @property
+    def needs_stream(self) -> bool:
+        """Whether the broker has no subscription of this reader, although it should."""
+        if (feed := self.newest) is None:
+            return not self._has_left
+        return feed.has_ended() and not feed.is_finished
+
+    def take(self) -> bytes | None:
+        """Return the next message that has arrived, and advance `cursor` past it."""
         while (feed := self.feed) is not None:
-            stream = feed.stream
-            if stream._is_closed and self._may_look_ahead():
-                break
             try:
-                if (payload := stream._next()) is None:
+                if (payload := feed.stream._next_held()) is None:
                     break
-            except (StopAsyncIteration, *INTERRUPTED):
-                self._drop_feed()
+            except (StopAsyncIteration, zt.Error) as end:
+                self._end_feed(feed, end)
                 break
-            except zt.Rejected as error:
-                self._source.note_misrouting(error)
-                self._drop_feed()
-                break
-            offset = feed.offset
-            feed.offset = offset + 1
-            if offset >= feed.first_new:
-                self.position = position = POSITION.pack(offset + 1, feed.epoch)
-                return payload, offset, position
+            feed.offset = offset = feed.offset + 1
+            if offset > self.cursor.next_offset:
+                self.cursor.next_offset = offset
+                return payload
+            self._send_acknowledgement(feed)  # The last stream may have lost it.
         return None
 
-    async def wait(self, on_failure: Callable[[], object] = lambda: None) -> None:
-        """Wait for a message, or for a new stream. ``on_failure`` is called if that is delayed."""
-        while self._idle is not None and self._is_leaving:
-            await self._idle.wait()
-        if self._is_waiting:
-            raise zt.ConfigurationError("a subscriber has one reader at a time: read in one task")
-        if self._has_left or self._is_closed:
-            self._has_left = False  # Another call means that unsubscribing was cancelled.
-            return
-        self._is_waiting = True
-        try:
-            if (feed := self.feed) is None:
-                await self._open_successor(on_failure)
-            elif not feed.has_ended():
-                await feed.stream._readable()
-            elif feed.stream._is_closed and self._may_look_ahead():
-                await self._look_ahead()
-            else:  # The task's time slice is used up.
-                await base.running().sleep(0)
-                feed.stream.peer._engine.renew_slice()
-        finally:
-            self._is_waiting = False
-            if self._idle is not None:
-                self._idle.notify()
+    def acknowledge(self, offset: int, cursor: Cursor) -> None:
+        """Acknowledge a message. The broker hears of it once all earlier ones are acknowledged."""
+        cursor.acknowledge(offset)
+        if (feed := self.feed) is not None and cursor is self.cursor:
+            if feed.offset < cursor.committed:
+                self._skip_duplicates(feed)
+            self._send_acknowledgement(feed)
 
-    async def resume(self) -> None:
-        """Switch to the new stream, and report its gap, or leave that to `Source.raise_losses`."""
-        feed = self._successor
-        assert feed is not None
-        if feed.dropped:
-            feed.acknowledge()  # The broker reports the loss to each new stream until then.
-        if (missed := self._missed(feed)) != 0:
-            if self.position:
-                self._source.warnings.gap(self._source.topic, missed, feed.epoch)
-            else:
-                self._source.warnings.late_start(self._source.topic)
-            if self._on_gap is None:
-                self._source.dropped += min(feed.dropped, missed or feed.dropped)
-            elif inspect.isawaitable(result := self._on_gap(missed)):
-                await result
-        self._has_begun = True
-        if missed != 0 or not self.position:
-            self.position = POSITION.pack(feed.start, feed.epoch)
-        feed.first_new = POSITION.unpack(self.position)[0]
-        if self._successor is feed:  # Otherwise `leave` has ended it meanwhile.
-            self.feed, self._successor, self.must_resume = feed, None, False
+    def _send_acknowledgement(self, feed: Feed) -> None:
+        # Add one: the stream's first message holds the start, and is no message of the topic.
+        feed.stream._acknowledge_lazily(1 + self.cursor.committed - feed.start)
 
-    def acknowledge(self) -> None:
-        """Acknowledge every message that `take` has returned."""
-        if self.feed is not None:
-            self.feed.acknowledge()
+    def _skip_duplicates(self, feed: Feed) -> None:
+        """Take what a new stream has redelivered, since it can acknowledge only what was taken."""
+        with suppress(StopAsyncIteration, zt.Error):  # `take` meets the same end.
+            while feed.offset < self.cursor.committed and feed.stream._next_held() is not None:
+                feed.offset += 1
 
-    def begin_leaving(self) -> None:
-        """Ask the broker to end the subscription, which also ends a `wait` for messages."""
-        if (feed := self.feed or self._successor) and not feed.has_ended():
-            with suppress(*INTERRUPTED):
-                self.acknowledge()
-                feed.stream.finish()
-                feed.is_finished = True
+    def report_progress(self, *, has_unread: bool) -> None:
+        """Tell the broker that the subscriber is at work, if this partition only awaits its turn.
 
-    async def leave(self) -> None:
-        """Unsubscribe at the broker, once a `wait` of another task has ended."""
-        self._idle = self._idle or Notifier(self._source.server._engine)
-        self.begin_leaving()
-        while self._is_waiting or self._is_leaving:
-            await self._idle.wait()
-        self._is_leaving = True
-        try:
-            while not self._has_left:
-                if self.feed is None:
-                    await self._open_successor(lambda: None)
-                await self._try_leaving()
-        finally:
-            self._is_leaving = False
-            self._idle.notify()
-
-    async def _try_leaving(self) -> None:
-        self.begin_leaving()
-        feed = self.feed or self._successor
-        assert feed is not None
-        try:
-            with suppress(*INTERRUPTED):
-                if feed.is_finished:
-                    async for _ in feed.stream.batches(hold=True):
-                        pass
-                    self._has_left = True
-        finally:
-            self._drop_streams()
-
-    def close(self) -> None:
-        """End the streams, and keep the place."""
-        self._is_closed = True
-        if not self._is_leaving:
-            self._drop_streams()
-
-    def _drop_streams(self) -> None:
-        self._drop_feed()
-        self._set_successor(None)
-
-    def _drop_feed(self) -> None:
-        if self.feed is not None:
-            abandon(self.feed.stream)
-        self.feed, self.must_resume = None, self._successor is not None
-
-    def _set_successor(self, successor: Feed | None) -> None:
-        if self._successor is not None:
-            abandon(self._successor.stream)
-        self._successor = successor
-        self.must_resume = self.feed is None and successor is not None
-
-    def _may_look_ahead(self) -> bool:
-        is_needed = self._successor is None or self._successor.stream.is_closed
-        return is_needed and now() >= self._retry_at and self._source.is_up
-
-    async def _look_ahead(self) -> None:
-        """Try to subscribe again while the messages of a closed stream are still being read.
-
-        They may take long to process, and a new broker waits for its subscribers only a minute.
-        A stream that is only finished must be read first: its broker is shutting down, and waits
-        for that, while a gateway would hold the new stream until the broker has restarted.
+        A message that later ones have overtaken may be forgotten, so the broker gets no excuse.
         """
-        assert self.feed is not None
-        try:
-            self.feed.stream._check_open()
-        except zt.Error as error:  # The stream may be dropped before `take` reaches its error.
-            if isinstance(error, zt.Rejected) and error.code == MISROUTED:
-                self._source.note_misrouting(error)
-        with suppress(*INTERRUPTED):
-            successor = await self._adopt(self._source.open(self._metadata(), self._source.pause))
-            if self._missed(successor) == 0:  # The new stream redelivers the unread messages.
-                self._drop_feed()
+        cursor, feed = self.cursor, self.feed
+        is_stalled, self._reported = cursor.committed == self._reported, cursor.committed
+        is_behind = has_unread or cursor.committed < cursor.next_offset
+        if feed is not None and is_stalled and is_behind and not cursor.early:
+            with suppress(zt.Error):
+                feed.stream.send_many_nowait([wire.PROGRESS])
 
-    async def _open_successor(self, on_failure: Callable[[], object]) -> None:
+    def _end_feed(self, feed: Feed, end: Exception) -> None:
+        """Drop an exhausted stream, and raise its error unless a new stream can continue it."""
+        if isinstance(end, zt.Rejected):
+            self._source.note_misrouting(end)
+        elif not isinstance(end, (StopAsyncIteration, *INTERRUPTED)):
+            raise end
+        # A stopping broker finishes a stream only if it has sent everything. A stopping gateway
+        # knows nothing of that, and an error for each would break every rolling restart.
+        is_broken = isinstance(end, zt.Error)
+        if isinstance(end, zt.Error) and refusals.kind(end) is refusals.Kind.GATEWAY_STOPPING:
+            is_broken = False
+        self._broken_epoch = feed.epoch if is_broken else None
+        self._source.abandon(feed.stream)
+        self.feed = None
+
+    async def reopen(self, on_failure: Callable[[], object]) -> None:
+        """Open the next stream. ``on_failure`` is called if that is delayed.
+
+        This does not wait until the old stream is read. Its messages may take long to process,
+        while the place expires, and a new broker waits for its subscribers only a minute.
+        """
+
         def failed() -> None:
             self._is_late = True
             on_failure()
 
-        if self._successor is None:
-            if (pause := self._retry_at - now()) > 0:
-                await self._source.server._closes_within(pause)
-            # A disconnected peer does not fail the attempt, but holds it until it has redialled.
-            self._is_late |= self._source.is_late or not self._source.is_up
-            await self._adopt(self._source.open_patiently(self._metadata, failed))
-            self._is_late |= self._source.is_late
+        self._warn_if_cut_off()
+        if (pause := self._retry_at - now()) > 0:
+            await self._source.server._closes_within(pause)
+        # A disconnected peer does not fail the attempt, but holds it until it has redialled.
+        self._is_late |= self._source.is_late or not self._source.is_up
+        stream, first = await self._source.open_patiently(self._metadata, failed)
+        self._retry_at = now() + self._source.jittered_pause()
+        self._is_late |= self._source.is_late
+        self._adopt(self._parse(stream, first))
+
+    def _warn_if_cut_off(self) -> None:
+        if self.cursor.early and self.feed and isinstance(self.feed.error(), zt.Overloaded):
+            _logger.warning(
+                "the message at offset %d of %r holds up the publishers: acknowledge it too",
+                self.cursor.committed,
+                self._source.topic,
+            )
 
     def _metadata(self) -> dict[str, bytes]:
-        words = [RAISES] * (self._on_gap is None) + [RESUMES] * self._has_begun
+        words = [wire.RAISES] * (self._on_gap is None) + [wire.RESUMES] * self._has_begun
+        # The broker takes everything before the position for acknowledged.
+        epoch = self.cursor.epoch
         metadata = {
             "partition": self._partition,
-            POSITION_KEY: self.position,
-            PARTITIONS_KEY: b"",
-            AGE_KEY: b"",
-            GAPS_KEY: b" ".join(words),
+            wire.POSITION_KEY: POSITION.pack(self.cursor.committed, epoch) if epoch else b"",
+            wire.PARTITIONS_KEY: b"",
+            wire.AGE_KEY: b"",
+            wire.GAPS_KEY: b" ".join(words),
         }
-        if self._is_late and not self.position:
-            metadata[LATE_KEY] = b""
+        if self._is_late and not epoch:
+            metadata[wire.LATE_KEY] = b""
         return metadata
 
-    async def _adopt(self, opening: Awaitable[tuple[zt.Stream, bytes]]) -> Feed:
-        """Wait for a stream to open, and make it the successor of `feed`."""
-        try:
-            stream, first = await opening
-        finally:
-            self._retry_at = now() + self._source.jittered_pause()
+    def _parse(self, stream: zt.Stream, first: bytes) -> Feed:
+        """Return the feed that a stream's first message describes."""
         if len(first) < POSITION.size:
-            abandon(stream)
+            self._source.abandon(stream)
             text = "the server's first message has no position"
             raise zt.NotSupported(f"{text}: subscribe at a broker, or at a gateway in front of one")
-        successor, rest = Feed(stream, first), first[POSITION.size :]
+        feed, rest = Feed(stream, first), first[POSITION.size :]
         if len(rest) == PARTITIONS.size + AGE.size:
             (age,) = AGE.unpack(rest[-AGE.size :])
-            successor.may_skip &= self._source.has_overlapped(age)
-            successor.dropped = int(max(0, -age))
-            if successor.dropped and not self.position:  # `resume` counts the gap from there.
-                self.position = POSITION.pack(successor.start - successor.dropped, successor.epoch)
+            feed.may_skip &= self._source.has_overlapped(age)
+            feed.dropped = int(max(0, -age))
             rest = rest[: -AGE.size]
         self._source.note_partitions(
             *PARTITIONS.unpack(rest) if len(rest) == PARTITIONS.size else [1]
         )
-        self._set_successor(successor)
-        if self._is_closed and not self._is_leaving:  # The reader was closed meanwhile.
-            self._drop_streams()
-        return successor
+        return feed
+
+    def _adopt(self, feed: Feed) -> None:
+        """Queue a new stream, or switch to it at once if there is nothing to report."""
+        if not self.cursor.epoch and feed.dropped:  # `resume` counts the gap from there.
+            self.cursor = Cursor(feed.start - feed.dropped, feed.epoch)
+        if self._successors and self._successors[-1].epoch == feed.epoch:
+            self._discard(self._successors.pop())
+        is_seamless = self._has_begun and not self._successors and self._missed(feed) == 0
+        if is_seamless and self.feed is not None:  # The new stream redelivers the unread messages.
+            self._discard(self.feed)
+            self.feed = None
+        if is_seamless and self._source.misrouting is None:
+            self._switch_to(feed)
+        else:
+            self._successors.append(feed)
+
+    def _discard(self, feed: Feed) -> None:
+        error = feed.error()
+        if isinstance(error, zt.Rejected) and error.code == wire.MISROUTED:
+            self._source.note_misrouting(error)
+        self._source.abandon(feed.stream)
+
+    async def resume(self) -> None:
+        """Switch to the next stream, and report its gap, or leave that to `Source.raise_losses`."""
+        feed = self._successors[0]
+        if feed.dropped:
+            with suppress(zt.Error):  # The broker reports the loss to each new stream until then.
+                feed.stream.acknowledge(1)
+        if (missed := self._missed(feed)) != 0:
+            self._note_gap(feed, missed)
+            if self._on_gap and inspect.isawaitable(result := self._on_gap(missed)):
+                await result
+        if feed.epoch != self.cursor.epoch:
+            self.cursor = Cursor(feed.start, feed.epoch)
+        self.cursor.skip_to(feed.start)
+        self._has_begun = True
+        if self.must_resume and self._successors[0] is feed:  # It may have been replaced meanwhile.
+            self._switch_to(self._successors.popleft())
+
+    def _note_gap(self, feed: Feed, missed: int | None) -> None:
+        if self.cursor.epoch:
+            self._source.warnings.gap(self._source.topic, missed, feed.epoch)
+        else:
+            self._source.warnings.late_start(self._source.topic)
+        if self._on_gap is None:
+            self._source.dropped += min(feed.dropped, missed or feed.dropped)
+            if self._broken_epoch is not None and self._broken_epoch != feed.epoch:
+                self._source.note_crash(self._broken_epoch)
+
+    def _switch_to(self, feed: Feed) -> None:
+        self.cursor.skip_to(feed.start)
+        self.feed, self._broken_epoch = feed, None
 
     def _missed(self, feed: Feed) -> int | None:
         """Return the number of messages between the position and a stream; `None` if unknown."""
-        if not self.position:
+        if not self.cursor.epoch:
             return None if self._is_late and feed.may_skip else 0
-        offset, epoch = POSITION.unpack(self.position)
-        return max(0, int(feed.start - offset)) if epoch == feed.epoch else None
+        is_same_epoch = self.cursor.epoch == feed.epoch
+        return max(0, feed.offset - self.cursor.next_offset) if is_same_epoch else None
 
+    def begin_leaving(self) -> None:
+        """Ask the broker to end the subscription, if there is a stream to it."""
+        if (feed := self.newest) is not None and not feed.has_ended():
+            with suppress(*INTERRUPTED):
+                feed.stream.finish()
+                feed.is_finished = True
 
-@asynccontextmanager
-async def open_reader(
-    source: Source,
-    partition: object,
-    position: object,
-    on_gap: Callable[[int | None], object] | None,
-) -> AsyncIterator[Reader]:
-    """Subscribe to one partition during the block."""
-    position = position or b""
-    if not (isinstance(position, bytes) and len(position) in {0, POSITION.size}):
-        text = "position must be the 16 bytes of a Delivery.position, or None"
-        raise zt.ConfigurationError(f"{text}; that of a whole topic takes no partition")
-    with closing(Reader(source, partition, position, on_gap)) as reader:
-        await reader.wait()
-        await reader.resume()
-        source.is_established = True
-        yield reader
+    async def try_leaving(self) -> bool:
+        """Return whether the broker has ended the subscription. If not, this needs a new stream."""
+        self.begin_leaving()
+        if (feed := self.newest) is not None and feed.is_finished:
+            with suppress(*INTERRUPTED):
+                async for _ in feed.stream.batches(hold=True):
+                    pass
+                self._has_left = True
+            self._drop_finished()
+        return self._has_left
+
+    def stay(self) -> None:
+        """Undo `begin_leaving`, so that the next stream continues the subscription."""
+        self._has_left = False
+        self._drop_finished()
+
+    def _drop_finished(self) -> None:
+        if (feed := self.newest) is not None and feed.is_finished:
+            self._source.abandon(feed.stream)
+            if self._successors:
+                self._successors.pop()
+            else:
+                self.feed, self._broken_epoch = None, feed.epoch
+
+    def close(self) -> None:
+        """End the streams."""
+        for feed in (self.feed, *self._successors):
+            if feed is not None:
+                self._source.abandon(feed.stream)
+        self.feed = None
+        self._successors.clear()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import logging
 import math
 import random
@@ -17,6 +16,7 @@ import ztransport as zt
 from ztransport._backends import base
 from ztransport._broker import refusals, wire
 from ztransport._broker.reports import REPEAT_SECONDS, Throttle
+from ztransport._ztransport import Notifier
 
 Server: TypeAlias = "zt.Peer | zt.Group"
 
@@ -25,6 +25,14 @@ TEMPORARY: Final = (ConnectionError, zt.ShuttingDown, zt.Overloaded)
 
 INTERRUPTED: Final = (*TEMPORARY, zt.DeadlineExceeded, zt.ProtocolError)
 """The errors after which a subscriber subscribes again."""
+
+_LIMITS: Final = (
+    refusals.Kind.TOO_MANY_STREAMS,
+    refusals.Kind.TOO_MANY_RELAYS,
+    refusals.Kind.TOO_MANY_SUBSCRIBERS,
+    refusals.Kind.QUEUE_FULL,
+)
+"""The refusals of a subscription for which a connection, a gateway or a broker has no capacity."""
 
 PAUSE_SECONDS_MIN: Final = 0.02
 
@@ -52,11 +60,9 @@ def may_be_from_broker(error: zt.Error) -> bool:
     return isinstance(error, zt.ConnectionLost | zt.ShuttingDown | zt.DeadlineExceeded)
 
 
-def abandon(stream: zt.Stream) -> None:
-    """End a stream so that the broker keeps its place, which a plain `close` would give up."""
-    with suppress(*INTERRUPTED):
-        stream.reset(zt.ConnectionLost("the subscriber has left, and may return"))
-    stream.close()
+def token_of(server: Server) -> bytes:
+    """Return the token of a server's node. A peer that has dialled the node has none."""
+    return getattr(server, "_node_token", b"")
 
 
 class Warnings:
@@ -101,39 +107,34 @@ class Warnings:
 _warnings: Final[WeakKeyDictionary[Server, Warnings]] = WeakKeyDictionary()
 _readers: Final[WeakKeyDictionary[Server, int]] = WeakKeyDictionary()
 """The number of partitions that the running `subscribe` calls read through each server."""
-_block_numbers: Final = itertools.count(1)
-_open_blocks: Final[dict[tuple[bytes, bytes], dict[int, None]]] = {}
-"""The numbers of the running `subscribe` calls, oldest first, by node token and topic."""
 
 
 class _Attempt:
-    """The effort to subscribe to one partition, which outlasts the reads that are cancelled.
-
-    A program's reads may all be shorter than a round trip, so none could subscribe by itself.
-    """
+    """The effort to subscribe to one partition, over all its retries."""
 
     def __init__(self) -> None:
         self.unanswered: dict[zt.Peer, zt.Stream] = {}
-        """The streams whose first message has not arrived. After a cancelled read, the next still
-        tries the peers in their usual order, so that a frozen one holds up no better one.
-        """
+        """The streams whose first message has not arrived. The next retry waits for them again."""
         self.has_failed = False
         """Whether `Warnings` counts it as retrying."""
 
-    def keep_only(self, peers: Collection[zt.Peer]) -> None:
-        """End the unanswered streams at all other peers."""
-        for peer in [one for one in self.unanswered if one not in peers]:
-            abandon(self.unanswered.pop(peer))
+    def remove_others(self, peers: Collection[zt.Peer]) -> list[zt.Stream]:
+        """Remove the unanswered streams at all other peers, and return them."""
+        return [self.unanswered.pop(peer) for peer in list(self.unanswered) if peer not in peers]
 
 
 class Source:
     """Opens and reopens the streams of one `subscribe` call.
 
-    ``pause`` is the maximum delay between two attempts, in seconds.
+    ``identity`` is the metadata that names the subscriber. ``pause`` is the maximum delay between
+    two attempts, in seconds.
     """
 
-    def __init__(self, server: Server, topic: str, pause: float) -> None:
-        self.server, self.topic, self.pause = server, topic, pause
+    def __init__(
+        self, server: Server, topic: str, identity: dict[str, bytes], pause: float, *, durable: bool
+    ) -> None:
+        self.server, self.topic, self._identity, self._pause = server, topic, identity, pause
+        self._is_durable, self._is_closed = durable, False
         self.warnings = _warnings.setdefault(server, Warnings())
         self.is_established = False
         """Whether `subscribe` has returned its subscriber."""
@@ -150,21 +151,28 @@ class Source:
         """A broker's report of hidden messages, which the subscriber has yet to raise."""
         self._attempts: dict[bytes, _Attempt] = {}
         """By partition."""
-        # A peer that has dialled this node has no token, and its subscriptions are anonymous.
-        self._process: bytes = getattr(server, "_node_token", b"")
+        self._reached: set[bytes] = set()
+        """The partitions that have accepted a stream."""
+        self._crashed: deque[bytes] = deque(maxlen=256)
+        """The epochs of the brokers that have ended without delivering everything."""
+        self._must_raise_crash = False
         self._name = encoded(topic)
-        self._number = next(_block_numbers)
-        self._siblings = _open_blocks.setdefault((self._process, self._name), {})
-        self._siblings[self._number] = None
 
     def close(self) -> None:
         """Record that the `subscribe` call has ended."""
+        self._is_closed = True
         self.add_readers(-self._readers)
         for partition in list(self._attempts):
             self.end_attempt(partition, is_subscribed=False)
-        del self._siblings[self._number]
-        if not self._siblings:
-            _open_blocks.pop((self._process, self._name), None)
+
+    def abandon(self, stream: zt.Stream) -> None:
+        """End a stream. The broker keeps the place, unless the subscriber has no use for it."""
+        if self._is_closed and not self._is_durable:
+            with suppress(zt.Error):
+                stream.finish()
+        with suppress(*INTERRUPTED):
+            stream.reset(zt.ConnectionLost("the subscriber has left, and may return"))
+        stream.close()
 
     def add_readers(self, count: int) -> None:
         """Record that the subscription reads ``count`` more partitions."""
@@ -188,7 +196,7 @@ class Source:
 
     def jittered_pause(self) -> float:
         """Return the seconds until another attempt."""
-        return self.pause * random.uniform(0.5, 1)  # noqa: S311
+        return self._pause * random.uniform(0.5, 1)  # noqa: S311
 
     def note_partitions(self, count: int) -> None:
         """Record the number of partitions that a server has reported."""
@@ -203,75 +211,92 @@ class Source:
             raise error
         self.misrouting = self.misrouting or error
 
+    def note_crash(self, epoch: bytes) -> None:
+        """Keep a broker's unclean end for `raise_losses`, once for all its partitions."""
+        if epoch not in self._crashed:
+            self._crashed.append(epoch)
+            self._must_raise_crash = True
+
     def raise_losses(self) -> None:
         """Raise one error for what the subscriber has missed since the last call, if anything."""
-        dropped, misrouting, self.dropped, self.misrouting = self.dropped, self.misrouting, 0, None
-        if dropped:
-            raise zt.Rejected(
-                wire.DROPPED,
-                f"{dropped} messages of {self.topic!r} were dropped while the subscriber was away:"
-                " declare it at the broker (--subscriber) to keep them, or pass on_gap to continue",
-            ) from misrouting
+        misrouting, self.misrouting = self.misrouting, None
+        causes = []
+        if self.dropped:
+            causes.append(
+                f"{self.dropped} messages of {self.topic!r} were dropped before the subscriber read"
+                " them: its place has expired (see --subscriber and --subscriber-hold at the"
+                " broker), or it has acknowledged them after the position that it has stored"
+            )
+        if self._must_raise_crash:
+            causes.append(
+                f"messages of {self.topic!r} may be lost: a broker has restarted without delivering"
+                " all that it had, as after a crash or a stop with a backlog"
+            )
+        self.dropped, self._must_raise_crash = 0, False
+        if causes:
+            remedy = "To continue, read or subscribe again, or pass on_gap"
+            raise zt.Rejected(wire.DROPPED, ". ".join([*causes, remedy])) from misrouting
         if misrouting is not None:
             raise misrouting
 
-    async def open(
-        self, metadata: Mapping[str, bytes], timeout: float | None
-    ) -> tuple[zt.Stream, bytes]:
+    async def query_partitions(self) -> None:
+        """Learn the number of partitions without subscribing to any."""
+
+        def failed() -> None:
+            self.has_waited = True
+
+        stream, first = await self.open_patiently(lambda: wire.PARTITIONS_QUERY, failed)
+        self.abandon(stream)
+        if len(first) == wire.PARTITIONS.size:
+            self.note_partitions(*wire.PARTITIONS.unpack(first))
+
+    async def _open(self, metadata: Mapping[str, bytes]) -> tuple[zt.Stream, bytes]:
         """Open a ``subscribe`` stream at a peer that accepts it, and read its first message."""
-        if self._process:
-            oldest = tuple(itertools.islice(self._siblings, wire.OPEN_BLOCKS_MAX))
-            block = wire.Block(self._process, self._number, oldest)
-            metadata = {**metadata, wire.BLOCK_KEY: block.encode()}
-        partition = metadata.get("partition", b"")
+        metadata = {**metadata, **self._identity}
+        partition = metadata["partition"]
         attempt = self._attempts.setdefault(partition, _Attempt())
-        opened = await self._open_at_any(attempt, self._peers(partition), metadata, timeout)
+        opened = await self._open_at_any(attempt, self._peers(partition), metadata)
         self.end_attempt(partition, is_subscribed=True)
+        self._reached.add(partition)
         return opened
 
     async def _open_at_any(
-        self,
-        attempt: _Attempt,
-        peers: list[zt.Peer],
-        metadata: Mapping[str, bytes],
-        timeout: float | None,
+        self, attempt: _Attempt, peers: list[zt.Peer], metadata: Mapping[str, bytes]
     ) -> tuple[zt.Stream, bytes]:
-        attempt.keep_only(peers)
-        *others, last = peers
-        for peer in others:
+        for stream in attempt.remove_others(peers):
+            self.abandon(stream)
+        # A spare gateway that is frozen must not keep the subscriber from the preferred one.
+        *others, last = zip(peers, [math.inf] + [self._pause] * len(peers), strict=False)
+        for peer, seconds in others:
             with suppress(zt.Error):
-                return await self._open_at(attempt, peer, metadata, timeout)
-        try:
-            return await self._open_at(attempt, last, metadata, timeout)
-        except zt.LimitExceeded as error:
-            # After a failover, the streams fit again once the other gateway has returned.
-            if self.is_established and refusals.kind(error) is refusals.Kind.TOO_MANY_STREAMS:
-                raise zt.Overloaded(str(error)) from error
-            raise
+                return await self._open_at(attempt, metadata, peer, seconds)
+        return await self._open_at(attempt, metadata, *last)
 
     async def _open_at(
-        self, attempt: _Attempt, peer: zt.Peer, metadata: Mapping[str, bytes], timeout: float | None
+        self, attempt: _Attempt, metadata: Mapping[str, bytes], peer: zt.Peer, seconds: float
     ) -> tuple[zt.Stream, bytes]:
         try:
-            return await self._open_once(attempt, peer, metadata, timeout)
+            return await self._open_once(attempt, metadata, peer, seconds)
         except zt.Rejected as error:
             self.note_misrouting(error)
-        return await self._open_once(attempt, peer, metadata, timeout)
+        return await self._open_once(attempt, metadata, peer, seconds)
 
     async def _open_once(
-        self, attempt: _Attempt, peer: zt.Peer, metadata: Mapping[str, bytes], timeout: float | None
+        self, attempt: _Attempt, metadata: Mapping[str, bytes], peer: zt.Peer, seconds: float
     ) -> tuple[zt.Stream, bytes]:
+        """Return a stream and its first message. After ``seconds``, it stays ``unanswered``."""
         if (stream := attempt.unanswered.get(peer)) is None:
-            name = self._name
-            stream = await peer.open_stream("subscribe", name, metadata=metadata, timeout=timeout)
+            stream = await peer.open_stream("subscribe", self._name, metadata=metadata)
             attempt.unanswered[peer] = stream
+        if seconds < math.inf and not await _is_readable_within(stream, seconds):
+            raise zt.DeadlineExceeded("the gateway has not answered the subscription yet")
         try:
             if (first := await anext(stream, None)) is None:
                 raise zt.ShuttingDown("the broker has ended the subscription")  # noqa: TRY301
         except BaseException as error:
             if isinstance(error, Exception) or attempt not in self._attempts.values():
                 attempt.unanswered.pop(peer, None)
-                abandon(stream)
+                self.abandon(stream)
             raise
         attempt.unanswered.pop(peer, None)
         return stream, first
@@ -279,7 +304,8 @@ class Source:
     def end_attempt(self, partition: bytes, *, is_subscribed: bool) -> None:
         """End the effort to subscribe to a partition, and its unanswered streams."""
         if (attempt := self._attempts.pop(partition, None)) is not None:
-            attempt.keep_only(())
+            for stream in attempt.remove_others(()):
+                self.abandon(stream)
             if attempt.has_failed:
                 self.warnings.end_retrying(self.topic, is_subscribed=is_subscribed)
 
@@ -291,34 +317,51 @@ class Source:
         """
         if hasattr(self.server, "is_up"):  # It is a peer. Naming `Group` would import that.
             return [cast("zt.Peer", self.server)]
-        first = self.server.peer_for(self._process + self._name + partition)
+        first = self.server.peer_for(token_of(self.server) + self._name + partition)
         return [first, *(peer for peer in self.server.peers.values() if peer is not first)]
 
     async def open_patiently(
         self, metadata: Callable[[], Mapping[str, bytes]], on_failure: Callable[[], object]
     ) -> tuple[zt.Stream, bytes]:
-        """Like `open`, but call ``on_failure`` once and retry, until the server is closed."""
+        """Open a stream, and retry until the server is closed. A delay calls ``on_failure``."""
         try:
-            return await self.open(metadata(), None)
-        except INTERRUPTED as error:
-            if await self.server._closes_within(PAUSE_SECONDS_MIN):
+            return await self._open(sent := metadata())
+        except zt.Error as error:
+            if not self._may_retry(error, sent) or await self.server._closes_within(
+                PAUSE_SECONDS_MIN
+            ):
                 raise
             # A query runs beside partition 0's attempt, which reports the same outage.
-            if not wire.is_partitions_query(refused := metadata()):
-                self._note_failure(refused.get("partition", b""), error)
+            if not wire.is_partitions_query(sent):
+                self._note_failure(sent["partition"], error)
         on_failure()
         while True:
             is_closed = await self.server._closes_within(self.jittered_pause())
             try:
-                return await self.open(metadata(), None)
-            except INTERRUPTED:
-                if is_closed:
+                return await self._open(sent := metadata())
+            except zt.Error as error:
+                if is_closed or not self._may_retry(error, sent):
                     raise
+
+    def _may_retry(self, error: zt.Error, metadata: Mapping[str, bytes]) -> bool:
+        """Whether a refusal will probably pass, so that the program need not know of it."""
+        if refusals.kind(error) not in _LIMITS:
+            return isinstance(error, INTERRUPTED)
+        # A partition that was never read has no place, so waiting would lose its messages in
+        # silence. After a failover, the streams fit again once the other gateway has returned.
+        return metadata["partition"] in self._reached
 
     def _note_failure(self, partition: bytes, error: Exception) -> None:
         if (attempt := self._attempts.get(partition)) is not None and not attempt.has_failed:
             attempt.has_failed = True
             self.warnings.begin_retrying(self.topic, error)
+
+
+async def _is_readable_within(stream: zt.Stream, seconds: float) -> bool:
+    readable = Notifier(stream.peer._engine)
+    if not stream._report_readable_to(deque(), 0, readable):
+        return True
+    return await base.running().wait_bounded(readable.wait(), seconds, shield=False)
 
 
 def encoded(text: bytes | str) -> bytes:

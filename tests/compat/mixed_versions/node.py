@@ -175,6 +175,12 @@ async def library():
     print(zt.__file__, flush=True)
 
 
+async def read(subscriber):
+    delivery = await anext(subscriber)
+    subscriber.acknowledge()
+    return delivery
+
+
 async def subscriber(address):
     """Publish numbers, read them back through two subscriptions in turn, and print them."""
     numbers = []
@@ -184,11 +190,11 @@ async def subscriber(address):
             async with pubsub.subscribe(peer, "numbers") as messages:
                 for payload in payloads(500, 10_000):
                     await pubsub.publish(peer, "numbers", payload)
-                first = [await anext(messages) for _ in range(250)]
+                first = [await read(messages) for _ in range(250)]
             numbers += [int(message.payload) for message in first]
             position = first[-1].position
             async with pubsub.subscribe(peer, "numbers", position=position) as messages:
-                numbers += [int((await anext(messages)).payload) for _ in range(250)]
+                numbers += [int((await read(messages)).payload) for _ in range(250)]
     print(json.dumps(numbers), flush=True)
 
 

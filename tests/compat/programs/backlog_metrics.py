@@ -60,7 +60,9 @@ async def main():
             await publish(peer, "orders", order)
         await expect(queued_messages=2, queued_bytes=7, topics=1, absent_subscribers=1)
         async with subscribe(peer, "orders") as orders:
-            assert [(await anext(orders)).offset for _ in range(2)] == [0, 1]
+            for offset in range(2):
+                assert (await anext(orders)).offset == offset
+                orders.acknowledge()
             await orders.unsubscribe()
         await expect(queued_messages=0, queued_bytes=0, absent_subscribers=0)
         assert await scrape("broker_places_lost_total", reason="memory") == 0

@@ -14,16 +14,17 @@ from ztransport.topics import Topics
 
 
 async def read(address, name, count, publishes=0):
-    gaps = []
+    got, gaps = [], []
     async with zt.open_node(None, cluster="post", node_id=name, tls=None) as node:
         peer = await node.connect(address, wait=60)
         async with subscribe(peer, "orders", partition="all", on_gap=gaps.append) as orders:
             for number in range(publishes):
                 await publish(peer, "orders", bytes([number]), partition=number % 2)
             with trio.fail_after(60):
-                got = sorted([(await anext(orders)).payload[0] for _ in range(count)])
-            orders.acknowledge()
-            return got, gaps
+                for _ in range(count):
+                    got.append((await anext(orders)).payload[0])
+                    orders.acknowledge()
+            return sorted(got), gaps
 
 
 async def check(address):

@@ -67,8 +67,9 @@ async def main():
             await publish(peer, "orders", order)
         await expect_backlog(2)
         async with subscribe(peer, "orders") as orders:
-            assert [(await anext(orders)).payload for _ in range(2)] == [b"tea", b"milk"]
-            orders.acknowledge()
+            for order in b"tea", b"milk":
+                assert (await anext(orders)).payload == order
+                orders.acknowledge()
         await expect_backlog(0)
 
         broker.node.handle_stream("watch", watch)

@@ -37,7 +37,9 @@ async def main():
             await asyncio.to_thread(stop, process)
             assert await publish(group, "orders", b"during", timeout=100) == 2 * number + 1
             assert (await anext(orders))[:2] == (b"before", 2 * number)
+            orders.acknowledge()
             assert (await anext(orders))[:2] == (b"during", 2 * number + 1)
+            orders.acknowledge()
             gateways[number] = await asyncio.to_thread(gateway, number, address)
         await orders.unsubscribe()
     assert not gaps

@@ -46,6 +46,7 @@ async def places():
     async with client("shipping") as peer, subscribe(peer, "orders", partition=NORTH) as orders:
         await publish(peer, "orders", memoryview(b"sugar"), key="north", timeout=None)
         async for order in orders:
+            orders.acknowledge()
             if order.payload == b"sugar":
                 await orders.unsubscribe()
     async with client("billing") as peer:

@@ -32,6 +32,7 @@ async def begin():
                 payload, offset, position = await anext(orders)
                 assert offset == payload[0] // 3
                 got.extend(payload)
+                orders.acknowledge()
         Path("position").write_bytes(position)
 
 
@@ -43,6 +44,7 @@ async def resume():
         ) as orders:
             for _ in range(7):
                 got.extend((await anext(orders)).payload)
+                orders.acknowledge()
             reading = asyncio.ensure_future(anext(orders, None))
             await asyncio.sleep(0.1)
             await orders.unsubscribe()

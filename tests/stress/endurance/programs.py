@@ -120,6 +120,7 @@ async def serve(program):
     async def read():
         async for order in orders:
             program.record("received", order.payload.decode().rstrip())
+            orders.acknowledge()
 
     async def watch():
         async for event in cluster.events():
@@ -154,6 +155,7 @@ async def visit(program, number):
             await program.order(gateways, node.node_id, partition)
             with anyio.move_on_after(1):
                 await anext(orders)
+                orders.acknowledge()
             await orders.unsubscribe()
         if number % 5 == 0:
             async with program.join(node):

@@ -42,6 +42,7 @@ async def read(topics, host, partition, *, stores_position=True):
                 if stores_position:
                     file.seek(0)
                     file.write(order.position)
+                orders.acknowledge()
 
 
 async def read_whole_topic(node, role, host):

@@ -85,6 +85,7 @@ class Client:
             while True:
                 with anyio.move_on_after(patience):
                     await anext(messages)
+                    messages.acknowledge()
                     self.calls.append(Call(now := time.monotonic(), now))
                 await anyio.sleep(_GAP_SECONDS)
 

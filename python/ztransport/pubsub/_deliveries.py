@@ -1,0 +1,132 @@
+"""Records which messages a subscriber has been given, and which it has acknowledged."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+import ztransport as zt
+from ztransport._types import public
+
+_logger = logging.getLogger("ztransport.pubsub")
+
+_UNACKNOWLEDGED: Final = (
+    "the last message is not acknowledged: call acknowledge() once it is processed, or pass"
+    " hold=True to subscribe if you work on several at a time"
+)
+
+
+@public("ztransport.pubsub")
+class Delivery(NamedTuple):
+    """A message of a topic."""
+
+    payload: bytes
+    """What was published."""
+
+    offset: int
+    """Its number in its partition. Offsets restart with the broker."""
+
+    position: bytes
+    """The point after this message and all that came before it, at which `subscribe` can resume."""
+
+
+class Cursor:
+    """A subscriber's progress through one partition, during one epoch of its broker."""
+
+    __slots__ = ("committed", "early", "epoch", "next_offset")
+
+    def __init__(self, offset: int, epoch: bytes) -> None:
+        self.epoch = epoch
+        self.next_offset = offset
+        """The offset of the first message that has not been delivered."""
+        self.committed = offset
+        """The offset of the first message that has not been acknowledged."""
+        self.early: set[int] = set()
+        """The acknowledged offsets above `committed`. A broker only takes a cumulative count."""
+
+    def acknowledge(self, offset: int) -> None:
+        """Record that a message is processed."""
+        if offset == self.committed:
+            self._commit(offset + 1)
+        elif offset > self.committed:
+            self.early.add(offset)
+
+    def skip_to(self, offset: int) -> None:
+        """Record that the broker no longer has the messages before ``offset``."""
+        if offset > self.committed:
+            self.next_offset = max(self.next_offset, offset)
+            self.early = {early for early in self.early if early >= offset}
+            self._commit(offset)
+
+    def _commit(self, offset: int) -> None:
+        while offset in self.early:
+            self.early.remove(offset)
+            offset += 1
+        self.committed = offset
+
+
+Receipt: TypeAlias = tuple[Delivery, int, Cursor]
+"""A delivery, with the number of its reader and the cursor that its offset belongs to."""
+
+
+class Outstanding:
+    """The messages that a program has been given and has not acknowledged. Threads may share it."""
+
+    def __init__(self, *, hold: bool) -> None:
+        self._hold = hold
+        self.receipts: dict[int, Receipt] = {}
+        """By the identity of the delivery, because hashing a large one is slow."""
+
+    def add(self, receipts: Iterable[Receipt]) -> None:
+        """Record that the program gets these messages."""
+        for receipt in receipts:
+            self.receipts[id(receipt[0])] = receipt
+
+    def remove(self, receipts: Iterable[Receipt]) -> None:
+        """Forget these messages."""
+        for receipt in receipts:
+            self.receipts.pop(id(receipt[0]), None)
+
+    def select(self, deliveries: Sequence[Delivery]) -> list[Receipt]:
+        """Return what a call of ``acknowledge(*deliveries)`` acknowledges."""
+        if deliveries:
+            return [receipt for delivery in deliveries if (receipt := self._find(delivery))]
+        if self._hold and self.receipts:
+            raise zt.ConfigurationError(
+                "with hold=True, pass the processed messages: acknowledge(*deliveries)"
+            )
+        return list(self.receipts.values())
+
+    def _find(self, delivery: object) -> Receipt | None:
+        if (receipt := self.receipts.get(id(delivery))) is not None:
+            return receipt
+        if not isinstance(delivery, Delivery):
+            raise zt.ConfigurationError(
+                f"acknowledge takes each Delivery as an argument, not a {type(delivery).__name__}:"
+                " write acknowledge(delivery) or acknowledge(*batch)"
+            )
+        # The message is acknowledged already, or has returned from another process as a copy.
+        receipts = list(self.receipts.values())
+        return next((receipt for receipt in receipts if receipt[0] == delivery), None)
+
+    def warn(self, topic: str) -> None:
+        """Log the oldest message that a block leaves unacknowledged, if there is one."""
+        if receipts := list(self.receipts.values()):
+            _logger.warning(
+                "the message at offset %d of %r is not acknowledged, and will come again:"
+                " if it is processed, call acknowledge() before you leave the block",
+                receipts[0][0].offset,
+                topic,
+            )
+
+
+def unacknowledged() -> zt.ConfigurationError:
+    """Return the error of a read that would overlap with the previous message."""
+    return zt.ConfigurationError(_UNACKNOWLEDGED)
+
+
+def check_count(count_max: object) -> None:
+    """Raise `ConfigurationError` unless ``count_max`` can be the size of a batch."""
+    if not isinstance(count_max, int) or count_max < 1:
+        raise zt.ConfigurationError(f"count_max must be a number of 1 or more, not {count_max!r}")

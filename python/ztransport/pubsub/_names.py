@@ -1,0 +1,99 @@
+"""A subscriber's identity at the broker, and the rule that a name has one reader at a time."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final, NamedTuple
+
+import ztransport as zt
+from ztransport._backends import base
+from ztransport._broker import wire
+from ztransport.pubsub._source import PAUSE_SECONDS_MIN, Server, encoded, now, token_of
+
+_NAME_BYTES_MAX: Final = 255
+"""The maximum length of ``NODE_ID#NAME``, which is the longest that a broker can declare."""
+
+_CLOSING_SECONDS: Final = 1.0
+"""How long `subscribe` waits for another block of its name, which may just have been cancelled."""
+
+
+class _Block(NamedTuple):
+    """What a running `subscribe` call reads. Without a partition, it reads all."""
+
+    server: Server
+    partition: str | None
+
+    def overlaps(self, other: _Block) -> bool:
+        partitions = {self.partition, other.partition}
+        return self.server is other.server and (None in partitions or len(partitions) == 1)
+
+
+_block_numbers: Final = itertools.count(1)
+_open_blocks: Final[dict[tuple[object, bytes, str], dict[int, _Block]]] = {}
+"""The running `subscribe` calls, by node, topic and name, and then by their numbers."""
+
+
+def choose_name(name: object, *, durable: bool) -> str:
+    """Return the name that follows the node id, which is empty for the node's own."""
+    if not isinstance(name, str | None):
+        raise zt.ConfigurationError(f"name must be a str, not {type(name).__name__}")
+    if name and not durable:
+        raise zt.ConfigurationError("a name keeps a place: give name or durable=False, not both")
+    return name or "" if durable else os.urandom(8).hex()
+
+
+@asynccontextmanager
+async def claim(
+    server: Server, topic: str, name: str, partition: object
+) -> AsyncIterator[dict[str, bytes]]:
+    """Be the only reader of a name during the block, and yield the metadata that identifies it.
+
+    Two peers may lead to different brokers. So the metadata lists the name's blocks at other peers,
+    and a broker that has one of those refuses this one.
+    """
+    identity = {wire.SUBSCRIBER_KEY: _full_name(server, name)} if name else {}
+    key = token_of(server) or server, encoded(topic), name
+    block = _Block(server, None if partition is None else str(partition))
+    deadline = now() + _CLOSING_SECONDS
+    while any(map(block.overlaps, _open_blocks.get(key, {}).values())):
+        if now() >= deadline:
+            raise _taken(topic, name)
+        await base.running().sleep(PAUSE_SECONDS_MIN)
+    number, blocks = next(_block_numbers), _open_blocks.setdefault(key, {})
+    if token := token_of(server):
+        others = [other for other in blocks if blocks[other].server is not server]
+        numbers = (*others[: wire.OPEN_BLOCKS_MAX - 1], number)
+        identity[wire.BLOCK_KEY] = wire.Block(token, number, numbers).encode()
+    blocks[number] = block
+    try:
+        yield identity
+    finally:
+        del blocks[number]
+        if not blocks:
+            del _open_blocks[key]
+
+
+def _taken(topic: str, name: str) -> zt.ConfigurationError:
+    reader = f"the subscriber {name!r}" if name else "this node"
+    return zt.ConfigurationError(
+        f"{reader} already reads {topic!r}: give each subscriber its own name=, or pass"
+        " durable=False if it needs no messages after its block"
+    )
+
+
+def _full_name(server: Server, name: str) -> bytes:
+    pool = getattr(server, "_pool", None)
+    node = getattr(server, "_dialler", lambda: None)() if pool is None else pool.node
+    if node is None:
+        raise zt.NotSupported(
+            "name= and durable=False need a peer that an open node has dialled: use node.connect"
+        )
+    full_name = f"{node.node_id}{wire.SEPARATOR}{name}".encode()
+    if len(full_name) > _NAME_BYTES_MAX:
+        raise zt.ConfigurationError(
+            f"the node id and the name must have fewer than {_NAME_BYTES_MAX} bytes together"
+        )
+    return full_name

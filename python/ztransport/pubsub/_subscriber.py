@@ -1,0 +1,145 @@
+"""The iterator that `subscribe` yields."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final, Self
+
+import ztransport as zt
+from ztransport._types import public
+from ztransport.pubsub._deliveries import Delivery, Outstanding, check_count, unacknowledged
+from ztransport.pubsub._merge import Merge
+
+_SHARED: Final = (
+    "a subscriber has one reader at a time: read in one task, or pass hold=True to subscribe, and"
+    " each processed message to acknowledge"
+)
+
+
+@public("ztransport.pubsub")
+class Subscriber:
+    """An asynchronous iterator of `Delivery`. Create one with `subscribe`."""
+
+    def __init__(self, merge: Merge, *, durable: bool, hold: bool) -> None:
+        self._merge, self._hold = merge, hold
+        self._is_exclusive = durable and not hold
+        """Whether each read must be acknowledged before the next."""
+        self._outstanding = Outstanding(hold=hold)
+        self._last: Delivery | None = None
+        """An exclusive subscriber's unacknowledged message. `_outstanding` would be slower."""
+
+    def __aiter__(self) -> Self:
+        """Iterate over the messages."""
+        return self
+
+    async def __anext__(self) -> Delivery:
+        """Return the next message. A cancelled call consumes none."""
+        merge = self._merge
+        if not self._is_exclusive:
+            return (await self._read(1))[0]
+        if self._last is not None or self._outstanding.receipts or merge.turns.is_taken:
+            self._refuse_read()
+        self._last = delivery = merge.take() or await merge.wait_for_message()
+        if delivery is None:
+            raise StopAsyncIteration
+        return delivery
+
+    def batches(self, count_max: int = 1_000) -> AsyncIterator[list[Delivery]]:
+        """Iterate over lists of the messages that have arrived, to store each list at once.
+
+        It waits only for a list's first message. `acknowledge` acknowledges the whole list.
+
+        Args:
+            count_max: The most messages in one list. Default: 1,000.
+
+        Raises:
+            ConfigurationError: ``count_max`` is less than 1.
+
+        Example::
+
+            async for batch in orders.batches(100):
+                print([order.payload for order in batch])
+                orders.acknowledge()
+        """
+        check_count(count_max)
+        return _Batches(self, count_max)
+
+    async def _read(self, count_max: int) -> list[Delivery]:
+        merge = self._merge
+        is_busy = self._last is not None or self._outstanding.receipts or merge.turns.is_taken
+        if self._is_exclusive and is_busy:
+            self._refuse_read()
+        if (first := merge.take() or await merge.wait_for_message()) is None:
+            raise StopAsyncIteration
+        receipts = merge.complete_batch(first, count_max)
+        if self._is_exclusive or self._hold:
+            self._outstanding.add(receipts)
+        else:
+            merge.acknowledge(receipts)
+        return [receipt[0] for receipt in receipts]
+
+    def _refuse_read(self) -> None:
+        if self._merge.is_closed:
+            raise StopAsyncIteration
+        raise zt.ConfigurationError(_SHARED) if self._merge.turns.is_taken else unacknowledged()
+
+    def acknowledge(self, *deliveries: Delivery) -> None:
+        """Acknowledge processed messages, so that they do not come again. It never waits.
+
+        The broker gets the acknowledgements in batches, within 200 ms and at the end of the block.
+        The subscriber's place in a partition never passes a message that is unacknowledged.
+        Acknowledging a message twice, or after the block, has no effect.
+
+        Args:
+            deliveries: The messages, in any order. Default: the last message or batch that was
+                read. With ``hold=True``, there is no default.
+
+        Raises:
+            ConfigurationError: No message is given although the subscriber holds some, or an
+                argument is no `Delivery`.
+
+        Example::
+
+            async for order in orders:
+                print(order.payload)
+                orders.acknowledge()
+        """
+        merge, last = self._merge, self._last
+        if last is not None and (not deliveries or deliveries == (last,)):
+            reader = merge.readers[merge.last_number]
+            reader.acknowledge(last[1], reader.cursor)
+            self._last = None
+            return
+        self._record_last()
+        receipts = self._outstanding.select(deliveries)
+        merge.acknowledge(receipts)
+        self._outstanding.remove(receipts)
+
+    def _record_last(self) -> None:
+        if self._last is not None:
+            self._outstanding.add([self._merge.receipt(self._last)])
+            self._last = None
+
+    async def unsubscribe(self) -> None:
+        """Give up the place at the broker, and end the iteration. Waits while it is unreachable.
+
+        Any task of the same event loop may call it. It acknowledges nothing.
+        """
+        await self._merge.leave()
+
+    def _warn_of_unacknowledged(self, topic: str) -> None:
+        self._record_last()
+        self._outstanding.warn(topic)
+
+
+class _Batches:
+    """The iterator of `Subscriber.batches`. A generator would end with its first cancelled read."""
+
+    def __init__(self, subscriber: Subscriber, count_max: int) -> None:
+        self._read, self._count_max = subscriber._read, count_max
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[Delivery]:
+        return await self._read(self._count_max)

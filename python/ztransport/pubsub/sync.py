@@ -1,0 +1,139 @@
+"""`publish` and `subscribe` for blocking code, with the peers and groups of `ztransport.sync`.
+
+::
+
+    publish(gateway, "orders", b"tea")
+
+    with subscribe(gateway, "orders") as orders:
+        for order in orders:
+            print(order.offset, order.payload)
+            orders.acknowledge()
+
+The arguments, errors and guarantees are those of `ztransport.pubsub`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Literal
+
+import ztransport.sync as zt
+from ztransport._buffers import snapshot
+from ztransport.pubsub import _client
+from ztransport.pubsub._blocking import ReadAhead, Subscriber
+from ztransport.pubsub._deliveries import Delivery
+from ztransport.sync._loop import BackgroundLoop, OwnTimeout
+from ztransport.sync._proxy import Handle
+
+__all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
+
+
+def publish(
+    peer: zt.Peer | zt.Group,
+    topic: str,
+    payload: zt.Payload,
+    *,
+    key: bytes | str | None = None,
+    partition: int | None = None,
+    timeout: float | None = 30.0,
+) -> int:
+    """Queue a message at a broker, and return its offset, as `ztransport.pubsub.publish` does.
+
+    Any thread may call it. If a signal's handler interrupts it, the message may still be queued.
+
+    Args:
+        peer: A blocking peer or group.
+        topic: The topic's name. The broker creates it on first use.
+        payload: The message, as `bytes` or another buffer.
+        key: Selects the partition by its hash. Default: none.
+        partition: Selects the partition by its number. Default: 0.
+        timeout: Seconds for all attempts together. An enclosing `ztransport.sync.timeout` block
+            can shorten it. Default: 30. `None` retries until ``peer`` is closed.
+
+    Raises:
+        Error: As for `ztransport.pubsub.publish`.
+
+    Example::
+
+        offset = pubsub.sync.publish(broker, "orders", b"tea", key="customer-12")
+    """
+    loop, server = _unwrap(peer)
+    # The loop may send the message after an interrupted caller has reused its buffer.
+    payload = snapshot(payload)
+    with OwnTimeout(timeout) as left:
+        return loop.run(
+            _client.publish, server, topic, payload, key=key, partition=partition, timeout=left
+        )
+
+
+@contextmanager
+def subscribe(
+    peer: zt.Peer | zt.Group,
+    topic: str,
+    *,
+    name: str | None = None,
+    durable: bool = True,
+    hold: bool = False,
+    partition: int | Literal["all"] | None = None,
+    position: bytes | None = None,
+    on_gap: Callable[[int | None], object] | None = None,
+) -> Iterator[Subscriber]:
+    """Subscribe for the duration of a ``with`` block, as `ztransport.pubsub.subscribe` does.
+
+    A `ztransport.sync.timeout` block limits the wait for the broker, and for a message.
+
+    Args:
+        peer: A blocking peer or group.
+        topic: The topic's name. The broker creates it on first use.
+        name: Distinguishes several subscribers of one node and topic. Default: none.
+        durable: With `False`, the place ends with the block, and neither a name nor
+            acknowledgements are needed. Default: `True`.
+        hold: With `True`, any number of messages may be unacknowledged, also in several threads.
+            Default: `False`, so each message or batch must be acknowledged before the next read.
+        partition: Selects one partition by its number. Default: all partitions.
+        position: A stored `Delivery.position` to resume after. Default: the subscriber's place.
+        on_gap: A function that the reading thread calls before the first message after a gap, with
+            the number of lost messages or `None`. By default, losses raise `Rejected` once.
+
+    Raises:
+        Error: As for `ztransport.pubsub.subscribe`.
+
+    Example::
+
+        with pubsub.sync.subscribe(broker, "orders") as orders:
+            for order in orders:
+                print(order.offset, order.payload)
+                orders.acknowledge()
+    """
+    loop, server = _unwrap(peer)
+    opening = partial(
+        _client.open_subscription,
+        server,
+        topic,
+        name,
+        durable=durable,
+        partition=partition,
+        position=position,
+    )
+    ahead = ReadAhead(loop, on_gap, must_acknowledge=durable or hold)
+    try:
+        loop.run(ahead.open, opening)
+        ahead.report_gaps()
+        yield (subscriber := Subscriber(ahead, durable=durable, hold=hold))
+        if durable and not ahead.is_closed:
+            subscriber._warn_of_unacknowledged(topic)
+    finally:
+        # A forked child leaves its parent's block too. An expired `timeout` must not stop this.
+        with suppress(zt.UsedAfterFork), OwnTimeout(None):
+            loop.do_close(ahead.close)
+
+
+def _unwrap(peer: object) -> tuple[BackgroundLoop, Any]:
+    """Return the background loop of a blocking peer or group, and the loop's object for it."""
+    if not isinstance(peer, Handle):
+        raise zt.ConfigurationError(
+            "pass a peer or group of ztransport.sync, or use ztransport.pubsub for an async one"
+        )
+    return peer._loop, peer._inner
