@@ -8,7 +8,7 @@ import math
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import ztransport as zt
 from ztransport._broker import refusals, wire
@@ -17,6 +17,9 @@ from ztransport.pubsub._deliveries import Cursor
 from ztransport.pubsub._source import INTERRUPTED, Source, now
 
 OnGap: TypeAlias = Callable[[int | None], object]
+
+_ALL: Final = 2**62
+"""A count that acknowledges all that was taken from a stream."""
 
 _logger = logging.getLogger("ztransport.pubsub")
 
@@ -119,6 +122,13 @@ class Reader:
             if feed.offset < cursor.committed:
                 self._skip_duplicates(feed)
             self._send_acknowledgement(feed)
+
+    def acknowledge_all(self) -> None:
+        """Acknowledge every message that was taken, if none was acknowledged out of order."""
+        cursor = self.cursor
+        cursor.committed = cursor.next_offset
+        if (feed := self.feed) is not None:
+            feed.stream._acknowledge_lazily(_ALL)
 
     def _send_acknowledgement(self, feed: Feed) -> None:
         # Add one: the stream's first message holds the start, and is no message of the topic.

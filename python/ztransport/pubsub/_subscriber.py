@@ -104,10 +104,9 @@ class Subscriber:
                 print(order.payload)
                 orders.acknowledge()
         """
-        merge, last = self._merge, self._last
-        if last is not None and (not deliveries or deliveries == (last,)):
-            reader = merge.readers[merge.last_number]
-            reader.acknowledge(last[1], reader.cursor)
+        merge = self._merge
+        if self._last is not None and (not deliveries or deliveries == (self._last,)):
+            merge.readers[merge.last_number].acknowledge_all()
             self._last = None
             return
         self._record_last()
