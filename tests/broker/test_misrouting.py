@@ -3,6 +3,7 @@
 from contextlib import asynccontextmanager
 
 import pytest
+import trio
 
 import ztransport as zt
 from tests.support import roles
@@ -60,6 +61,27 @@ async def test_a_broker_with_other_partitions_refuses_only_its_own():
         assert list(bad.topics) == []
 
 
+@pytest.mark.parametrize("has_inner_gateway", [False, True])
+async def test_a_publish_that_overtakes_its_gateways_layout_is_refused(
+    has_inner_gateway, monkeypatch
+):
+    monkeypatch.setattr("ztransport._broker.layouts._announce", lambda *_: trio.sleep(0))
+    async with (
+        roles.broker(Topics(partitions=4)) as broker,
+        roles.gateway(broker.node.address, partitions=4) as inner,
+        roles.gateway((inner if has_inner_gateway else broker).node.address) as wrong,
+        roles.gateway(inner.node.address, partitions=4) as right,
+        roles.client(wrong.node.address) as refused,
+        roles.client(right.node.address) as served,
+    ):
+        for text in await refusals(refused, 0):
+            assert "has 1 partitions" in text
+        for _ in range(2):  # The second call has a lane.
+            with pytest.raises(ConnectionError, match="has 1 partitions"):
+                await publish(refused, "jobs", b"", timeout=0.2)
+        assert await publish(served, "jobs", b"") == 0
+
+
 async def test_an_inner_gateway_refuses_an_outer_one_with_other_partitions():
     async with (
         roles.broker(Topics(partitions=4)) as broker,
@@ -100,7 +122,9 @@ async def test_hidden_messages_raise_once_for_each_name_although_two_brokers_hav
             pass
         async with roles.client(right.address, "shipping") as other:
             with pytest.raises(zt.Rejected, match="the gateway 'right'"):
-                await anext(await other.open_stream("subscribe", b"jobs"))
+                await anext(
+                    await other.open_stream("subscribe", b"jobs", metadata={"partition": b"0"})
+                )
 
 
 @pytest.mark.parametrize("pause", [0, 0.05], ids=["looking ahead", "reading to the end"])

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 import trio
 
 import ztransport as zt
-from ztransport._broker import lane_wire, refusals
+from ztransport._broker import lane_wire, layouts, refusals
 
 _POLL_SECONDS: Final = 0.01
 
@@ -39,6 +39,7 @@ class GatewayLanes:
         self._partition_of, self._is_standard = partition_of, is_standard
         self._node, self._brokers = node, brokers
         self._layout = brokers.partitions, brokers.count
+        self._stamp = layouts.stamp(brokers.partitions)
         self._default_handler = node._handler("", False)
         self._loads: dict[zt.Peer, int] = {}
         self._stopping: dict[zt.Peer, int | None] = {}
@@ -114,7 +115,7 @@ class GatewayLanes:
                     # It could wait for the next broker, and overtake those that this one refuses.
                     raise zt.ShuttingDown(f"the broker at {broker.address} is stopping").passed_on()
                 if used.setdefault(broker, connection) == connection:
-                    return message._forward_pinned(broker, lane_wire.PLAIN)
+                    return message._forward_pinned(broker, lane_wire.PLAIN, self._stamp)
             except (ConnectionError, zt.ShuttingDown, zt.Overloaded) as error:
                 del lanes[subject]
                 if (marked := _marked(error)) is not None:

@@ -356,6 +356,7 @@ class Brokers:
         self._partitions_check = layouts.PartitionsCheck(
             f"the gateway {node.node_id!r}", partitions
         )
+        self._stamp = layouts.stamp(partitions)
         self._trust(())
 
     def _trust(self, gateways: Iterable[str]) -> None:
@@ -377,14 +378,15 @@ class Brokers:
 
     def forward(self, message: zt.Message) -> None:
         """Forward a message to the broker of its partition. Raises like `of`."""
+        metadata = message.metadata
         try:
-            if self._partitions_check.refused and message.subject == "publish":
-                self._partitions_check.check_request(message.peer)
-            broker = self.of(message.metadata)
+            if is_publish := message.subject == "publish":
+                self._partitions_check.check(message.peer, metadata)
+            broker = self.of(metadata)
         except zt.Error:
             message._note_refused()  # A one-way message counts as undelivered.
             raise
-        message._forward_or_give_up(broker)
+        message._forward_or_give_up(broker, self._stamp if is_publish else None)
 
     def onward(self, stream: zt.Stream) -> AbstractAsyncContextManager[zt.Stream]:
         """Reopen a client's stream at the broker of its partition, as a context manager.

@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
 use ztransport_engine::{ConnectionKey, Forward, NodeKey};
 use ztransport_proto::event::{Body, Metadata};
+use ztransport_proto::metadata;
 use ztransport_proto::time::Time;
 
 use crate::convert;
@@ -27,6 +28,9 @@ const OPEN: u8 = 0;
 const CLAIMED: u8 = 1;
 /// Like `OPEN`, after an attempt to forward the message was refused.
 const REFUSED: u8 = 2;
+
+/// A metadata key and value that a gateway adds to a message that it forwards.
+type Stamp<'a> = (&'a [u8], &'a [u8]);
 
 /// The delivery details of a message: everything but its subject's name and its payload.
 #[derive(Clone)]
@@ -217,28 +221,18 @@ impl Message {
         peer: &Bound<'_, PeerHandle>,
         subject: Option<&str>,
     ) -> PyResult<()> {
-        self.check_same_engine(py, peer)?;
-        let own = self.subject.bind(py).to_str()?;
-        convert::check_subject(py, subject.unwrap_or(own))?;
-        let payload = self.payload.bind(py);
-        self.claim(py)?;
-        let result = self.relay(
-            py,
-            peer.get(),
-            subject.unwrap_or(own),
-            convert::body_of_bytes(payload),
-        );
-        if result.is_err() {
-            self.state.store(REFUSED, Ordering::Relaxed);
-        }
-        result
+        self.forward_stamped(py, peer, subject, None)
     }
 
     /// Forwards the message. If the peer stays unreachable, a request fails as retry-safe before
-    /// its caller times out.
-    fn _forward_or_give_up(&self, peer: &Bound<'_, PeerHandle>) -> PyResult<()> {
+    /// its caller times out. `stamp` is added to metadata that lacks its key and has space for it.
+    fn _forward_or_give_up(
+        &self,
+        peer: &Bound<'_, PeerHandle>,
+        stamp: Option<Stamp<'_>>,
+    ) -> PyResult<()> {
         let py = peer.py();
-        self.forward(py, peer, None)?;
+        self.forward_stamped(py, peer, None, stamp)?;
         let Some(id) = self.envelope.request else {
             return Ok(());
         };
@@ -247,9 +241,14 @@ impl Message {
 
     /// Like `_forward_or_give_up`, but on the peer's current connection only. If the request is
     /// still queued when the peer gets another, its caller gets `NoHandler`, as for any closed lane.
-    fn _forward_pinned(&self, peer: &Bound<'_, PeerHandle>, subject: &str) -> PyResult<()> {
+    fn _forward_pinned(
+        &self,
+        peer: &Bound<'_, PeerHandle>,
+        subject: &str,
+        stamp: Stamp<'_>,
+    ) -> PyResult<()> {
         let py = peer.py();
-        self.forward(py, peer, Some(subject))?;
+        self.forward_stamped(py, peer, Some(subject), Some(stamp))?;
         let Some(id) = self.envelope.request else {
             return Ok(());
         };
@@ -402,7 +401,7 @@ impl Message {
     }
 
     /// Returns the metadata to forward to a peer.
-    fn metadata_for(&self, to: &PeerHandle) -> Cow<'_, [u8]> {
+    fn metadata_for(&self, to: &PeerHandle, stamp: Option<Stamp<'_>>) -> Cow<'_, [u8]> {
         if to.is_grpc_server() || self.metadata_block().is_empty() {
             return self.metadata_block().into();
         }
@@ -411,8 +410,38 @@ impl Message {
             "zeebe" => 0,
             _ => info.metadata_bytes_max as usize,
         });
-        convert::fit_trace_context(&mut block, bytes_max.unwrap_or(usize::MAX));
+        let bytes_max = bytes_max.unwrap_or(usize::MAX);
+        convert::fit_trace_context(&mut block, bytes_max);
+        if let Some((key, value)) = stamp
+            && metadata::pairs(&block).all(|(other, _)| other != key)
+        {
+            let unstamped = block.len();
+            metadata::append(block.to_mut(), key, value);
+            if block.len() > bytes_max {
+                block.to_mut().truncate(unstamped);
+            }
+        }
         block
+    }
+
+    fn forward_stamped(
+        &self,
+        py: Python<'_>,
+        peer: &Bound<'_, PeerHandle>,
+        subject: Option<&str>,
+        stamp: Option<Stamp<'_>>,
+    ) -> PyResult<()> {
+        self.check_same_engine(py, peer)?;
+        let subject = subject.unwrap_or(self.subject.bind(py).to_str()?);
+        convert::check_subject(py, subject)?;
+        let body = convert::body_of_bytes(self.payload.bind(py));
+        self.claim(py)?;
+        let block = self.metadata_for(peer.get(), stamp);
+        let result = self.relay(py, peer.get(), subject, body, &block);
+        if result.is_err() {
+            self.state.store(REFUSED, Ordering::Relaxed);
+        }
+        result
     }
 
     fn relay(
@@ -421,8 +450,8 @@ impl Message {
         to: &PeerHandle,
         subject: &str,
         body: Body<'_>,
+        block: &[u8],
     ) -> PyResult<()> {
-        let block = &self.metadata_for(to);
         let from = self.envelope.from;
         let forward = Forward {
             from,
