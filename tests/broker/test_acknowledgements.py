@@ -1,0 +1,230 @@
+"""Only `acknowledge` acknowledges, and a place never passes an unacknowledged message."""
+
+import pickle
+import random
+
+import pytest
+import trio
+import trio.testing
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.waiting import until
+from ztransport.pubsub import publish, subscribe
+from ztransport.pubsub._deliveries import Cursor
+from ztransport.topics import Topics
+
+any_partitions = pytest.mark.parametrize("partitions", [1, 3])
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.005)
+
+
+def filled(partitions=1, count=6, **settings):
+    """Return topics whose ``jobs`` has the numbers below ``count``, dealt out to its partitions."""
+    topics = Topics(partitions=partitions, **settings)
+    for number in range(count):
+        queue(topics, number % partitions).append([b"%d" % number])
+    return topics
+
+
+def queue(topics, number=0):
+    return topics.partition(b"jobs", {"partition": b"%d" % number})
+
+
+async def next_run(peer, topics):
+    """Return the numbers that the subscriber's next block gets."""
+    for number in range(topics.partitions):
+        queue(topics, number).append([b"-1"])
+    numbers = []
+    async with subscribe(peer, "jobs") as jobs:
+        while numbers.count(-1) < topics.partitions:
+            numbers.append(int((await anext(jobs)).payload))
+            jobs.acknowledge()
+    return sorted(numbers)[topics.partitions :]
+
+
+async def cut_streams(broker, peer):
+    for stream in list(broker._lazy_streams):
+        stream.reset(zt.Overloaded("cut off"))
+    await peer.request("epoch", b"")
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_committed_offset_is_always_the_first_unacknowledged_one(seed):
+    choices, cursor, done = random.Random(seed), Cursor(10, b"epoch"), set()
+    for offset in choices.choices(range(5, 40), k=200):
+        if choices.random() < 0.02:
+            cursor.skip_to(offset)
+            done.update(range(offset))
+        else:
+            cursor.acknowledge(offset)
+            done.add(offset)
+        assert cursor.committed == min(set(range(10, 41)) - done)
+        assert all(early > cursor.committed for early in cursor.early)
+
+
+@any_partitions
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_reading_past_an_unacknowledged_message_shows_both_ways_out(partitions, is_batch):
+    async with roles.served(topics := filled(partitions)) as (_, peer):
+        async with subscribe(peer, "jobs") as jobs:
+            await anext(jobs.batches(2) if is_batch else jobs)
+            for reading in (jobs, jobs.batches()):
+                with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\).*hold=True"):
+                    await anext(reading)
+        assert await next_run(peer, topics) == [*range(6)]
+
+
+@any_partitions
+async def test_a_batch_is_acknowledged_as_a_whole_and_only_on_request(partitions):
+    async with roles.served(topics := filled(partitions, 12)) as (_, peer):
+        async with subscribe(peer, "jobs") as jobs:
+            stored = await anext(batches := jobs.batches(4))
+            jobs.acknowledge()
+            assert 1 <= len(await anext(batches)) <= 4
+        numbers = [int(job.payload) for job in stored]
+        assert sorted(numbers + await next_run(peer, topics)) == [*range(12)]
+
+
+async def test_a_subscriber_that_does_not_hold_may_name_its_messages():
+    async with roles.served(topics := filled()) as (_, peer):
+        async with subscribe(peer, "jobs") as jobs:
+            jobs.acknowledge(first := await anext(jobs))
+            second = await anext(jobs)
+            jobs.acknowledge(first)
+            with pytest.raises(zt.ConfigurationError, match="not acknowledged"):
+                await anext(jobs)
+            jobs.acknowledge(first, second)
+            assert (await anext(jobs)).offset == 2
+        assert await next_run(peer, topics) == [2, 3, 4, 5]
+
+
+@pytest.mark.parametrize(("partitions", "again"), [(1, [1, 2, 3, 4, 5]), (3, [1, 4])])
+@pytest.mark.parametrize("is_cut", [False, True])
+async def test_a_held_message_comes_again_whatever_is_acknowledged_after_it(
+    partitions, again, is_cut, caplog
+):
+    async with roles.served(topics := filled(partitions)) as (broker, peer):
+        async with subscribe(peer, "jobs", hold=True) as jobs:
+            held = [await anext(jobs) for _ in range(6)]
+            if is_cut:
+                await cut_streams(broker, peer)
+            for job in reversed(held):
+                if job.payload != b"1":
+                    jobs.acknowledge(job)
+            await until(lambda: len(broker._lazy_streams) == partitions)
+            with trio.move_on_after(0.02):
+                pytest.fail(f"{await anext(jobs)} came twice")
+            await until(lambda: sum(map(len, topics)) == len(again))
+        assert await next_run(peer, topics) == again
+    assert f"offset {1 // partitions} of 'jobs' is not acknowledged" in caplog.text
+
+
+async def test_a_forgotten_message_is_logged_when_its_subscriber_is_cut_off(caplog):
+    async with roles.served(filled()) as (broker, peer), subscribe(peer, "jobs", hold=True) as jobs:
+        _, second, third = [await anext(jobs) for _ in range(3)]
+        jobs.acknowledge(second)
+        await cut_streams(broker, peer)
+        jobs.acknowledge(third)
+        await until(lambda: "offset 0 of 'jobs' holds up the publishers" in caplog.text)
+
+
+async def test_acknowledge_takes_copies_but_no_list_and_no_message_of_another_topic():
+    async with roles.served(topics := filled()) as (_, peer):
+        await publish(peer, "other", b"other")
+        async with subscribe(peer, "jobs", hold=True) as jobs, subscribe(peer, "other") as other:
+            jobs.acknowledge(*[])
+            first, second = [await anext(jobs) for _ in range(2)]
+            with pytest.raises(zt.ConfigurationError, match="pass the processed messages"):
+                jobs.acknowledge()
+            with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\*batch\)"):
+                jobs.acknowledge(first, [second])
+            jobs.acknowledge(await anext(other), second)
+        async with subscribe(peer, "jobs", hold=True) as jobs:
+            jobs.acknowledge(pickle.loads(pickle.dumps(await anext(jobs))))
+        assert await next_run(peer, topics) == [1, 2, 3, 4, 5]
+
+
+@any_partitions
+async def test_workers_that_share_a_subscriber_each_get_other_messages(partitions):
+    async def work(task_status):
+        with trio.CancelScope() as scope:
+            task_status.started(scope)
+            async for job in jobs:
+                got.append(int(job.payload))
+                await is_done.wait()
+                jobs.acknowledge(job)
+
+    got, is_done = [], trio.Event()
+    async with (
+        roles.served(topics := filled(partitions, 0)) as (_, peer),
+        trio.open_nursery() as nursery,
+        subscribe(peer, "jobs", hold=True) as jobs,
+    ):
+        scopes = [await nursery.start(work) for _ in range(6)]
+        await trio.testing.wait_all_tasks_blocked()
+        for scope in scopes[:2]:
+            scope.cancel()
+        for number in range(9):
+            queue(topics, number % partitions).append([b"%d" % number])
+        await until(lambda: len(got) == 4)
+        is_done.set()
+        await until(lambda: len(got) == 9)
+    assert sorted(got) == [*range(9)]
+
+
+async def test_acknowledgements_share_their_writes_while_messages_wait(monkeypatch):
+    def record(subscription, offset):
+        offsets.append(offset)
+        acknowledge(subscription, offset)
+
+    offsets, acknowledge = [], (partition := queue(topics := filled(count=500))).acknowledge
+    monkeypatch.setattr(partition, "acknowledge", record)
+    async with roles.served(topics) as (_, peer):
+        async with subscribe(peer, "jobs") as jobs:
+            for _ in range(500):
+                await anext(jobs)
+                jobs.acknowledge()
+                await trio.lowlevel.checkpoint()
+        await until(lambda: not len(partition))
+    assert len(offsets) < 100
+
+
+@pytest.mark.parametrize("count_max", [0, -1, 1.5, None])
+async def test_a_batch_has_at_least_one_message(count_max):
+    async with roles.served() as (_, peer), subscribe(peer, "jobs") as jobs:
+        with pytest.raises(zt.ConfigurationError, match="count_max"):
+            jobs.batches(count_max)
+
+
+async def test_a_cancelled_read_does_not_end_the_batches():
+    async with roles.served() as (_, peer), subscribe(peer, "jobs") as jobs:
+        with trio.move_on_after(0):
+            await anext(batches := jobs.batches())
+        await publish(peer, "jobs", b"tea")
+        assert [job.payload for job in await anext(batches)] == [b"tea"]
+
+
+async def test_a_stream_that_was_cut_is_reopened_before_its_turn():
+    async with roles.served(filled(8, 16)) as (broker, peer), subscribe(peer, "jobs") as jobs:
+        await cut_streams(broker, peer)
+        await until(lambda: not broker._lazy_streams)
+        got = await roles.take(jobs, 1)
+        await until(lambda: len(broker._lazy_streams) == 8)
+        got += await roles.take(jobs, 15)
+    assert sorted(int(job.payload) for job in got) == [*range(16)]
+
+
+@pytest.mark.slow
+async def test_short_subscriptions_begin_at_every_partition():
+    async with roles.served(filled(3)) as (_, peer):
+        firsts = set()
+        for _ in range(200):
+            async with subscribe(peer, "jobs") as jobs:
+                firsts.add((await anext(jobs)).payload)
+            if len(firsts) == 3:
+                break
+    assert firsts == {b"0", b"1", b"2"}

@@ -1,0 +1,192 @@
+"""`ztransport.pubsub.sync` has the guarantees of the async client, also when it is interrupted."""
+
+import asyncio
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+import pytest
+import trio
+
+import ztransport.sync as zt
+from tests.support import roles
+from tests.support.addresses import own_loopback
+from tests.support.interrupting import Interrupted, interrupted
+from tests.support.waiting import HANG_SECONDS, block_until
+from ztransport import pubsub
+from ztransport.pubsub.sync import publish, subscribe
+from ztransport.testing import crash
+from ztransport.topics import Topics
+
+
+@contextmanager
+def broker_in_thread(topics, address=roles.LOOPBACK):
+    """Yield a broker's address. The broker crashes at the end of the block."""
+
+    async def serve():
+        async with roles.broker(topics, address, drain_timeout=0) as broker:
+            addresses.append(broker.node.address)
+            await trio.to_thread.run_sync(stop.wait)
+            crash(broker.node)
+
+    addresses, stop = [], threading.Event()
+    (thread := threading.Thread(target=trio.run, args=[serve])).start()
+    try:
+        block_until(lambda: addresses)
+        yield addresses[0]
+    finally:
+        stop.set()
+        thread.join()
+
+
+@pytest.fixture
+def node(monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
+    opened = zt.open_node(None, cluster=roles.CLUSTER, node_id="shop", tls=None, drain_timeout=0)
+    with opened, zt.timeout(HANG_SECONDS):
+        yield opened
+
+
+@pytest.fixture
+def topics():
+    return Topics(partitions=3)
+
+
+@pytest.fixture
+def peer(node, topics):
+    with broker_in_thread(topics) as address:
+        yield node.connect(address)
+
+
+def fill(peer, count):
+    for number in range(count):
+        assert publish(peer, "jobs", b"%d" % number, partition=number % 3) == number // 3
+
+
+def take(jobs, count):
+    numbers = []
+    for job in itertools.islice(jobs, count):
+        numbers.append(int(job.payload))
+        jobs.acknowledge()
+    return numbers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_group", [False, True])
+def test_reading_ahead_acknowledges_nothing(node, peer, is_group, caplog):
+    server = zt.open_group(node, [peer.address]) if is_group else peer
+    fill(server, 60)
+    with subscribe(server, "jobs", name="worker") as jobs:
+        got = take(jobs, 20)
+    assert caplog.messages == []
+    with subscribe(server, "jobs", name="worker") as jobs:
+        got += [int(job.payload) for job in next(jobs.batches(5))]
+        jobs.acknowledge()
+        next(jobs)
+        with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\).*hold=True"):
+            next(jobs)
+    assert "is not acknowledged, and will come again" in caplog.text
+    with subscribe(server, "jobs", name="worker") as jobs:
+        assert sorted(got + take(jobs, 60 - len(got))) == [*range(60)]
+
+
+@pytest.mark.slow
+def test_an_acknowledgement_reaches_the_broker_without_another_read(peer, topics):
+    fill(peer, 3)
+    with subscribe(peer, "jobs") as jobs:
+        take(jobs, 3)
+        block_until(lambda: not any(map(len, topics)))
+
+
+def test_threads_share_a_subscriber_that_holds_until_one_unsubscribes(peer, topics):
+    def work():
+        for job in jobs:
+            jobs.acknowledge(job)
+            got.append(int(job.payload))
+
+    got = []
+    with ThreadPoolExecutor() as pool, subscribe(peer, "jobs", hold=True) as jobs:
+        workers = [pool.submit(work) for _ in range(4)]
+        fill(peer, 30)
+        block_until(lambda: len(got) >= 30)
+        jobs.unsubscribe()
+        assert [worker.result(HANG_SECONDS) for worker in workers] == [None] * 4
+    assert sorted(got) == [*range(30)]
+    assert not any(queue.absent_count or len(queue) for queue in topics)
+
+
+def test_a_subscriber_that_is_not_durable_needs_no_acknowledgements(peer, topics):
+    with subscribe(peer, "jobs", durable=False) as jobs:
+        fill(peer, 3)
+        assert [next(jobs).offset for _ in range(3)] == [0, 0, 0]
+    block_until(lambda: not any(queue.subscribers_count for queue in topics))
+    assert not any(queue.absent_count or len(queue) for queue in topics)
+
+
+def test_an_expired_timeout_ends_a_read_but_not_the_close(peer, topics):
+    with suppress(zt.DeadlineExceeded), ExitStack() as blocks:
+        limit = blocks.enter_context(ExitStack())
+        jobs = blocks.enter_context(subscribe(peer, "jobs"))
+        limit.enter_context(zt.timeout(0))
+        pytest.fail(f"got {next(jobs)}")
+    block_until(lambda: sum(queue.absent_count for queue in topics) == 3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_a_read_that_is_interrupted_anywhere_consumes_nothing(peer, is_batch):
+    fill(peer, 120)
+    got = []
+    with subscribe(peer, "jobs") as jobs:
+        read = jobs.batches(2).__next__ if is_batch else lambda: [jobs.__next__()]
+        for step in itertools.cycle(range(50)):
+            places = itertools.count()
+            with suppress(Interrupted):
+                batch = interrupted(read, lambda _, due=step, places=places: next(places) == due)
+                got += [int(job.payload) for job in batch]
+                jobs.acknowledge()
+            if len(got) >= 120:
+                break
+    assert sorted(got) == [*range(120)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_callback", [False, True])
+def test_a_crash_is_reported_once_in_the_reading_thread_before_any_message(node, has_callback):
+    def on_gap(missed):
+        gaps.append((missed, threading.current_thread()))
+        publish(peer, "jobs", b"7")
+
+    gaps = []
+    with ExitStack() as stack:
+        with broker_in_thread(Topics(), f"{own_loopback()}:0") as address:
+            peer = node.connect(address)
+            jobs = stack.enter_context(
+                subscribe(peer, "jobs", on_gap=on_gap if has_callback else None)
+            )
+        stack.enter_context(broker_in_thread(Topics(), address))
+        if not has_callback:
+            with pytest.raises(zt.Rejected, match="may be lost"):
+                next(jobs)
+            on_gap(None)
+        assert (take(jobs, 1), gaps) == ([7], [(None, threading.current_thread())])
+
+
+def test_each_api_refuses_the_peers_of_the_other_before_it_sends(node, peer, topics):
+    async def use(server):
+        with pytest.raises(zt.ConfigurationError, match=r"use ztransport\.pubsub\.sync"):
+            await pubsub.publish(server, "jobs", b"")
+        with pytest.raises(zt.ConfigurationError, match=r"use ztransport\.pubsub\.sync"):
+            await pubsub.subscribe(server, "jobs").__aenter__()
+        with pytest.raises(zt.ConfigurationError, match="an async one"):
+            publish(server._inner, "jobs", b"")
+
+    for server in (peer, zt.open_group(node, [peer.address])):
+        asyncio.run(use(server))
+    assert list(topics) == []
+
+
+def test_an_async_function_cannot_be_a_blocking_subscribers_on_gap(peer):
+    with pytest.raises(zt.ConfigurationError, match="async def"):
+        subscribe(peer, "jobs", on_gap=trio.sleep).__enter__()
