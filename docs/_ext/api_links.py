@@ -35,7 +35,7 @@ class Names:
         self._endings = defaultdict(list)
         for name in self._documented:
             parts = name.split(".")
-            if parts[1:2] != ["sync"]:
+            if "sync" not in parts[:-1]:
                 for start in range(1, len(parts)):
                     self._endings[".".join(parts[start:])].append(name)
 

@@ -20,12 +20,14 @@ import trio
 import ztransport as zt
 import ztransport.sync
 from tests.support import roles, tree
+from tests.support.addresses import own_loopback
 from tests.support.balancer import balancer
 from tests.support.tls import config
 from tests.support.waiting import HANG_SECONDS, block_until, until
 from ztransport import certs
 from ztransport._cluster.native import open_cluster
 from ztransport.pubsub import publish, subscribe
+from ztransport.testing import crash
 from ztransport.topics import Topics
 
 PAGE = tree.text_of("docs/guide/troubleshooting.md")
@@ -389,7 +391,7 @@ async def broker_unreachable(seen):
                 await peer.request("publish", b"tea", metadata={"topic": b"orders"})
 
 
-@section("A subscriber has missed messages")
+@section("A subscriber has missed messages", SLOW)
 async def subscriber_missed(seen):
     async with roles.served() as (_, peer), subscribe(peer, "orders") as orders:
         await publish(peer, "orders", b"tea")
@@ -402,6 +404,26 @@ async def subscriber_missed(seen):
             queue.acknowledge(other, queue.append([b"tea"] * 3))
         with seen.raises(zt.Rejected):
             async with subscribe(peer, "orders", position=position):
+                pass
+    async with (
+        roles.served(address=f"{own_loopback()}:0", drain_timeout=0) as (old, peer),
+        subscribe(peer, "orders") as orders,
+    ):
+        crash(old.node)
+        async with roles.broker(address=old.node.address, drain_timeout=0):
+            with seen.raises(zt.Rejected):
+                await anext(orders)
+
+
+@section("A subscriber's read or start is refused", SLOW)
+async def subscriber_refused(seen):
+    async with roles.served() as (_, peer), subscribe(peer, "orders") as orders:
+        await publish(peer, "orders", b"tea")
+        await anext(orders)
+        with seen.raises(zt.ConfigurationError):
+            await anext(orders)
+        with seen.raises(zt.ConfigurationError):
+            async with subscribe(peer, "orders"):
                 pass
 
 
