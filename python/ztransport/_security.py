@@ -101,7 +101,8 @@ class TLSConfig:
 
     Each item is ``"chain"`` (the node's own chain), ``"system"`` (the system's CAs), a file, bytes,
     or a function that returns bytes. Only version 3 certificates with CA:TRUE act as CAs. Others
-    are pins: they match exactly the peer's certificate, and replace the host name check.
+    are pins: they match exactly the peer's certificate, and replace the host name check. A file
+    with only ``#`` comments trusts nobody.
     """
     client_auth: ClientAuth = _NO_CLIENT_AUTH
     """Whether a listener requests or requires a certificate from dialers.
@@ -249,6 +250,8 @@ class TLSConfig:
         )
         for warning in material.warnings:
             _logger.warning("%s", warning)
+        for error in material._errors:
+            _logger.error("%s", error)
         return material
 
     def files(self) -> tuple[Path, ...]:

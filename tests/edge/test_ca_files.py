@@ -108,3 +108,22 @@ def test_system_names_the_systems_cas(authority, tmp_path, monkeypatch):
     (tmp_path / "ca").write_bytes(authority.certificate_pem)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca"))
     assert len(client_context("system").get_ca_certs()) == 1
+
+
+def test_a_file_of_only_comments_trusts_not_even_the_systems_cas(tmp_path, monkeypatch):
+    key, leaf = issue(
+        "a", ROOT, x509.SubjectAlternativeName([x509.DNSName("a.example")]), is_ca=False
+    )
+    (tmp_path / "system").write_bytes(ROOT[1].public_bytes(PEM))
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system"))
+    (tmp_path / "ca").write_text("# nobody\n")
+    assert connects(client_context(None), "a.example", key, [leaf], tmp_path)
+    assert not connects(client_context(tmp_path / "ca"), "a.example", key, [leaf], tmp_path)
+
+
+def test_stray_bytes_are_logged_as_an_error(tmp_path, caplog):
+    (tmp_path / "ca").write_bytes(ROOT[1].public_bytes(PEM) + ISSUING[1].public_bytes(DER))
+    assert len(client_context(tmp_path / "ca").get_ca_certs()) == 1
+    assert [(one.levelname, "binary data" in one.message) for one in caplog.records] == [
+        ("ERROR", True)
+    ]

@@ -47,12 +47,9 @@ class Admission:
         self._sole_public_ca: str | None = None
         self._system_ca: str | None = None
         self._logged: list[str] = []
-        self.grants_names = False
-        """Whether only peers with certain names in their certificates are admitted."""
 
     def inspect(self, material: Material) -> None:
         """Record what newly loaded settings trust. This reads the system's CAs, so it blocks."""
-        self.grants_names = material._grants_names()
         self._admits_any_name = material._admits_any_name()
         if self._admits_any_name:
             self._sole_public_ca = material._sole_public_ca()

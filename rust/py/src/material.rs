@@ -12,6 +12,8 @@ use ztransport_tls::{
 
 use crate::errors;
 
+type TrustFields = (Vec<Vec<u8>>, bool, Vec<String>, Vec<String>);
+
 /// A node's loaded and validated TLS certificates, keys, trust anchors and options.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Material {
@@ -116,12 +118,17 @@ impl Material {
             .map_err(|error| errors::tls(given.py(), &error))
     }
 
-    /// Return a trust file's certificates as DER, whether any lacks its root, and warnings.
+    /// Return a trust file's certificates as DER, whether any lacks its root, warnings and errors.
     #[staticmethod]
-    fn read_trust(given: &Bound<'_, PyAny>) -> PyResult<(Vec<Vec<u8>>, bool, Vec<String>)> {
-        ztransport_tls::read_trust(&source(given)?)
-            .map(|file| (file.certificates, file.has_partial_chain, file.warnings))
-            .map_err(|error| errors::tls(given.py(), &error))
+    fn read_trust(given: &Bound<'_, PyAny>) -> PyResult<TrustFields> {
+        let file = ztransport_tls::read_trust(&source(given)?);
+        let file = file.map_err(|error| errors::tls(given.py(), &error))?;
+        Ok((
+            file.certificates,
+            file.has_partial_chain,
+            file.warnings,
+            file.errors,
+        ))
     }
 
     /// Return the cause, detail and remedy of each defect of a certificate at ``now``, and whether
@@ -179,11 +186,6 @@ impl Material {
             .collect()
     }
 
-    /// Whether ``allowed_identities`` admits only certain names.
-    fn _grants_names(&self) -> bool {
-        self.inner.grants_names()
-    }
-
     /// Whether clients are asked for a certificate, and any name in it is enough.
     fn _admits_any_name(&self) -> bool {
         self.inner.admits_any_name()
@@ -210,6 +212,12 @@ impl Material {
     #[getter]
     fn warnings(&self) -> Vec<String> {
         self.inner.warnings().to_vec()
+    }
+
+    /// The trust files with bytes that loading has skipped, one sentence each.
+    #[getter]
+    fn _errors(&self) -> Vec<String> {
+        self.inner.errors().to_vec()
     }
 }
 

@@ -202,6 +202,7 @@ fn chain(
             let content = Content::read(source, chain_option)?;
             let chain = certificates::read(&content, password, store_entries::chain)?;
             warnings.extend(chain.warning_for(&content));
+            warnings.extend(certificates::stray_line(&content));
             warnings.dedup(); // one store may be named for both the key and the chain
             Ok((chain.certificates, content.name))
         }

@@ -31,18 +31,22 @@ def client_context(trust: str | PathLike[str] | None) -> ssl.SSLContext:
 
 def _context_for(file: str | PathLike[str]) -> tuple[ssl.SSLContext, bool]:
     try:
-        certificates, has_partial_chain, warnings = Material.read_trust(file)
-        context = ssl.create_default_context(cadata=b"".join(certificates))
+        certificates, has_partial_chain, warnings, errors = Material.read_trust(file)
+        if certificates:
+            context = ssl.create_default_context(cadata=b"".join(certificates))
+        else:  # Without CAs, the default context would trust those of the system.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     except (OSError, ValueError) as error:
         # No password belongs to this file, so the usual remedy for an encrypted store would not do.
         reason = str(error).replace("give private_key_password", "export its CAs as PEM")
         raise ConfigurationError(f"trust is no file of certificates: {reason}") from None
-    _warn_once(*warnings)
+    _log_once(logging.WARNING, *warnings)
+    _log_once(logging.ERROR, *errors)
     return context, has_partial_chain
 
 
 @lru_cache(64)
-def _warn_once(*warnings: str) -> None:
+def _log_once(level: int, *defects: str) -> None:
     """Log a file's defects, but not again for each connection that reads the file."""
-    for warning in warnings:
-        _logger.warning("%s", warning)
+    for defect in defects:
+        _logger.log(level, "%s", defect)

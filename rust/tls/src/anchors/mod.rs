@@ -24,18 +24,22 @@ use rustls::pki_types::{CertificateDer, TrustAnchor};
 use crate::anchors::ca::Ca;
 use crate::anchors::named_trust::NamedTrust;
 use crate::anchors::public_cas::PublicCas;
-use crate::config::{CRL_BYTES_MAX, Options, Profile, SOURCE_BYTES_MAX, Source, TrustSource};
+use crate::config::{
+    CRL_BYTES_MAX, Options, Password, Profile, SOURCE_BYTES_MAX, Source, TrustSource,
+};
 use crate::error::{Error, ErrorKind};
 use crate::files::certificates;
 use crate::files::crl_file::holds_crl;
-use crate::files::source::{self, Content};
+use crate::files::pem;
+use crate::files::source::{self, Content, TRUST_OPTION};
 use crate::keys::{self, Credentials};
 use crate::x509::certificate::{Certificate, Presented, subject_of};
 use crate::x509::defect::Defect;
 use crate::x509::unreadable;
 
-const TRUST_OPTION: &str = "trust";
 const UNUSED_CRL: &str = "holds a revocation list, which has no effect here";
+const NOBODY: &str =
+    "has no certificate, so every peer's certificate is refused; add a CA or a pin";
 
 /// The trust store: trusted CAs, and pinned certificates, which are trusted by their exact bytes.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +60,10 @@ pub(crate) struct Anchors {
     non_issuers: Vec<(Vec<u8>, Defect)>,
     /// One message for each certificate that was ignored, with the reason.
     pub(crate) warnings: Vec<String>,
+    /// One message for each file with bytes that are neither PEM nor a comment.
+    pub(crate) errors: Vec<String>,
+    /// Whether a file has only comments, by which the user means to trust nobody.
+    has_emptied_file: bool,
 }
 
 impl Anchors {
@@ -67,7 +75,7 @@ impl Anchors {
     ) -> Result<Self, Error> {
         let (mut anchors, mut named) = (Self::default(), NamedTrust::default());
         for source in &options.trust {
-            let (certificates, name) = collect(source, options, own, &mut anchors.warnings)?;
+            let (certificates, name) = anchors.collect(source, options, own)?;
             let (known, pinned) = (anchors.cas.len(), anchors.pins.len());
             let warnings = anchors.add_all(certificates, &name, options, own)?;
             // The user did not choose the operating system's CAs, so their defects cause no
@@ -84,6 +92,45 @@ impl Anchors {
         anchors.named = Arc::new(named);
         anchors.public = PublicCas::among(&anchors.cas, options.public_roots, algorithms);
         anchors.finish(algorithms)
+    }
+
+    /// Returns the certificates of `source`, and its name for messages.
+    fn collect(
+        &mut self,
+        source: &TrustSource,
+        options: &Options,
+        own: &[Credentials],
+    ) -> Result<(Vec<CertificateDer<'static>>, String), Error> {
+        match source {
+            TrustSource::Chain if options.profile == Profile::Strict => {
+                let reason = "is one's own chain; the profile strict wants authorities to be named";
+                Err(Error::configuration(TRUST_OPTION, reason))
+            }
+            TrustSource::Chain => {
+                let chain = own.iter().flat_map(Credentials::chain).cloned().collect();
+                Ok((chain, "certificate_chain".to_owned()))
+            }
+            TrustSource::System => Ok((system()?, "system".to_owned())),
+            TrustSource::Source(source) | TrustSource::InheritedChain(source) => {
+                let content = read_source(source, options, &mut self.warnings)?;
+                let password = options.private_key_password.as_ref();
+                Ok((self.parse(&content, password)?, content.name))
+            }
+        }
+    }
+
+    /// Returns the certificates of a trust file, and records what it has besides them.
+    fn parse(
+        &mut self,
+        content: &Content,
+        password: Option<&Password>,
+    ) -> Result<Vec<CertificateDer<'static>>, Error> {
+        let trusted = certificates::read_trusted(content, password)?;
+        self.warnings.extend(trusted.warning_for(content));
+        self.errors.extend(certificates::stray_line(content));
+        self.has_emptied_file |=
+            trusted.certificates.is_empty() && pem::begins_with_comment(&content.bytes);
+        Ok(trusted.certificates)
     }
 
     /// Adds the certificates of the source `name`, and returns a warning for each defect.
@@ -105,10 +152,13 @@ impl Anchors {
         Ok(warnings)
     }
 
-    /// Prepares the added certificates for lookups. Fails if there is none.
+    /// Prepares the added certificates for lookups. Fails if there is none, unless that is meant.
     fn finish(mut self, algorithms: &WebPkiSupportedAlgorithms) -> Result<Self, Error> {
         if self.pins.is_empty() {
-            return Err(empty_trust_error(&self.warnings));
+            if !self.has_emptied_file {
+                return Err(empty_trust_error(&self.warnings));
+            }
+            self.warnings.push(format!("{TRUST_OPTION}: {NOBODY}"));
         }
         self.pins
             .sort_unstable_by(|one, other| one.as_ref().cmp(other.as_ref()));
@@ -258,9 +308,10 @@ impl Anchors {
     }
 
     /// A trusted public CA, if nothing else is trusted. The leaf of a public chain among `own` does
-    /// not count unless it is named: `chain` pins it, but the user means its CA.
+    /// not count unless it is named: `chain` pins it, but the user means its CA. An emptied file
+    /// does count, so that removing its last pin keeps no node from starting.
     pub(crate) fn sole_public_ca(&self, own: &[Credentials]) -> Option<&Certificate> {
-        let found = self.public.first()?;
+        let found = self.public.first().filter(|_| !self.has_emptied_file)?;
         let is_public = |der: &CertificateDer<'_>| {
             Certificate::parse(der).is_some_and(|one| self.public.contains(&one))
         };
@@ -344,20 +395,21 @@ pub struct TrustFile {
     pub has_partial_chain: bool,
     /// One message for each part of the file that is ignored.
     pub warnings: Vec<String>,
+    /// A message if the file has bytes that are neither PEM nor a comment.
+    pub errors: Vec<String>,
 }
 
 /// Reads a trust file.
 ///
 /// # Errors
 /// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration) if the source is unreadable or has
-/// no usable certificate.
+/// no usable certificate. A file of only comments is no error, and trusts nobody.
 pub fn read_trust(source: &Source) -> Result<TrustFile, Error> {
     let content = Content::read(source, TRUST_OPTION)?;
-    let trusted = certificates::read_trusted(&content, None)?;
-    let mut anchors = Anchors::default();
-    let (name, left_out) = (&content.name, trusted.warning_for(&content));
-    anchors.warnings = anchors.add_all(trusted.certificates, name, &Options::default(), &[])?;
-    anchors.warnings.extend(left_out);
+    let (mut anchors, name) = (Anchors::default(), &content.name);
+    let certificates = anchors.parse(&content, None)?;
+    let defects = anchors.add_all(certificates, name, &Options::default(), &[])?;
+    anchors.warnings.extend(defects);
     if holds_crl(&content.bytes) {
         anchors
             .warnings
@@ -373,6 +425,7 @@ pub fn read_trust(source: &Source) -> Result<TrustFile, Error> {
         certificates: anchors.pins.iter().map(|der| der.to_vec()).collect(),
         has_partial_chain,
         warnings: anchors.warnings,
+        errors: anchors.errors,
     })
 }
 
@@ -384,49 +437,31 @@ fn empty_trust_error(warnings: &[String]) -> Error {
     Error::configuration(TRUST_OPTION, reason)
 }
 
-type Collected = (Vec<CertificateDer<'static>>, String);
-
-fn collect(
-    source: &TrustSource,
+/// Reads a trust file, which may hold revocation lists only if it is named for them too.
+fn read_source(
+    source: &Source,
     options: &Options,
-    own: &[Credentials],
     warnings: &mut Vec<String>,
-) -> Result<Collected, Error> {
-    match source {
-        TrustSource::Chain if options.profile == Profile::Strict => {
-            let reason = "is one's own chain; the profile strict wants authorities to be named";
-            Err(Error::configuration(TRUST_OPTION, reason))
+) -> Result<Content, Error> {
+    let name = source::name(source, TRUST_OPTION);
+    let inherited = &options.inherited_revocation_lists;
+    let mut lists = options.revocation_lists.iter().chain(inherited).peekable();
+    let has_lists = lists.peek().is_some();
+    let is_list = lists.any(|list| source::name(list, TRUST_OPTION) == name);
+    let bytes_max = if is_list {
+        CRL_BYTES_MAX
+    } else {
+        SOURCE_BYTES_MAX
+    };
+    let content = Content::read_up_to(source, TRUST_OPTION, bytes_max)?;
+    if !is_list && holds_crl(&content.bytes) {
+        let reason = format!("{UNUSED_CRL}; also name it in crl_paths");
+        if !has_lists {
+            return Err(content.error(reason));
         }
-        TrustSource::Chain => {
-            let chain = own.iter().flat_map(Credentials::chain).cloned().collect();
-            Ok((chain, "certificate_chain".to_owned()))
-        }
-        TrustSource::System => Ok((system()?, "system".to_owned())),
-        TrustSource::Source(source) | TrustSource::InheritedChain(source) => {
-            let name = source::name(source, TRUST_OPTION);
-            let inherited = &options.inherited_revocation_lists;
-            let mut lists = options.revocation_lists.iter().chain(inherited).peekable();
-            let has_lists = lists.peek().is_some();
-            let is_list = lists.any(|list| source::name(list, TRUST_OPTION) == name);
-            let bytes_max = if is_list {
-                CRL_BYTES_MAX
-            } else {
-                SOURCE_BYTES_MAX
-            };
-            let content = Content::read_up_to(source, TRUST_OPTION, bytes_max)?;
-            if !is_list && holds_crl(&content.bytes) {
-                let reason = format!("{UNUSED_CRL}; also name it in crl_paths");
-                if !has_lists {
-                    return Err(content.error(reason));
-                }
-                warnings.push(format!("{}: {reason}", content.name));
-            }
-            let password = options.private_key_password.as_ref();
-            let trusted = certificates::read_trusted(&content, password)?;
-            warnings.extend(trusted.warning_for(&content));
-            Ok((trusted.certificates, content.name))
-        }
+        warnings.push(format!("{}: {reason}", content.name));
     }
+    Ok(content)
 }
 
 /// Loads the operating system's CAs. Unusable ones are skipped silently, because the user did not

@@ -7,9 +7,9 @@ use x509_cert::der::{Decode, Encode, Header, Reader, SliceReader};
 use crate::config::{Password, Source};
 use crate::error::Error;
 use crate::files::key_store::open_store;
-use crate::files::pem::{self, Section};
+use crate::files::pem::{self, Section, Stray};
 use crate::files::private_key::{check_not_java_store, is_pkcs12};
-use crate::files::source::Content;
+use crate::files::source::{Content, TRUST_NOBODY};
 use crate::files::store_entries::{self, Selection};
 use crate::x509::defect::Defect;
 use crate::x509::unreadable::is_pkcs7;
@@ -20,6 +20,11 @@ const IGNORED_SETTINGS: &str = "holds a TRUSTED CERTIFICATE whose trust settings
      strip them with openssl x509 -in FILE";
 const TRAILING_BYTES: &str = "is a DER certificate with more bytes after it, such as a line break; \
      convert it with openssl x509 -inform DER -in FILE";
+const NO_SECTION: &str = "holds no PEM section CERTIFICATE";
+const BINARY: &str = "holds binary data, which is ignored, perhaps a certificate in DER or UTF-16; \
+     convert it to PEM in UTF-8, or remove it";
+const UNMARKED: &str = "holds base64 or an END line outside a PEM section, which is ignored; \
+     repair the certificate's BEGIN line, or remove the rest of it";
 const EMPTY_DER_SEQUENCE: &[u8] = &[0x30, 0];
 const EMPTY_STORE: &str = "is a PKCS#12 store without a certificate; export it with the chain";
 
@@ -72,6 +77,9 @@ fn read_der(
 }
 
 /// Reads the certificates of a trust file.
+///
+/// A file without a PEM section trusts nobody, but only if it begins with a comment. A failed job
+/// leaves an empty file or an error page, which must not shut out every peer.
 pub(crate) fn read_trusted(
     content: &Content,
     password: Option<&Password>,
@@ -83,11 +91,30 @@ pub(crate) fn read_trusted(
             warning: Some(Defect::Pkcs7.explained()),
         });
     }
+    let has_no_section = || pem::sections(&content.bytes).is_ok_and(|found| found.is_empty());
+    if pem::begins_with_comment(&content.bytes) && has_no_section() {
+        return Ok(Selection::default());
+    }
     // Try to open the trust file without the password first, because the password may be meant only
     // for the private key.
     let open = |password| parse(&content.bytes, password, store_entries::trusted);
     let opened = open(None).or_else(|reason| password.map_or(Err(reason), |_| open(password)));
-    opened.map_err(|reason| content.error(reason))
+    opened.map_err(|reason| match reason.as_str() {
+        NO_SECTION => content.error(format!("{reason}; {TRUST_NOBODY}")),
+        _ => content.error(reason),
+    })
+}
+
+/// Describes the first line of a PEM file that is neither in a section nor a comment. Reading skips
+/// such lines, so that they cannot keep a reload from removing trust.
+pub(crate) fn stray_line(content: &Content) -> Option<String> {
+    let is_text = pem::is_pem(&content.bytes) || pem::begins_with_comment(&content.bytes);
+    let (number, stray) = pem::first_stray(&content.bytes).filter(|_| is_text)?;
+    let reason = match stray {
+        Stray::Binary => BINARY,
+        Stray::Unmarked => UNMARKED,
+    };
+    Some(format!("{}: line {number} {reason}", content.name))
 }
 
 fn parse(bytes: &[u8], password: Option<&Password>, select: Select) -> Result<Selection, String> {
@@ -108,7 +135,7 @@ fn parse(bytes: &[u8], password: Option<&Password>, select: Select) -> Result<Se
         true if has_pkcs7 => Err(Defect::Pkcs7.explained()),
         true if pem::is_utf16(bytes) => Err(pem::UTF16.into()),
         true if begins_with_certificate(bytes) => Err(TRAILING_BYTES.into()),
-        true => Err("holds no PEM section CERTIFICATE".into()),
+        true => Err(NO_SECTION.into()),
         false => Ok(Selection {
             certificates,
             warning: has_pkcs7.then(left_out).or_else(ignored),

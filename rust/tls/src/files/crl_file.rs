@@ -8,14 +8,12 @@ use x509_cert::der::asn1::AnyRef;
 use x509_cert::der::{Decode, Tag, Tagged};
 
 use crate::files::certificates::first_element;
-use crate::files::pem::{self, Part};
+use crate::files::pem::{self, BASE64_LINE_MIN, Part, Stray, is_base64_der};
 use crate::x509::asn1::elements;
 
 const LABEL: &str = "X509 CRL";
 /// The depth at which a PKCS#7 bundle has its CRLs.
 const NESTING_MAX: usize = 4;
-/// The fewest characters in a full line of base64, as tools wrap it.
-const BASE64_LINE_MIN: usize = 60;
 
 const NO_SECTION: &str = "holds no PEM section X509 CRL";
 const NOT_A_CRL: &str = "is neither PEM nor complete DER, so perhaps an error page or a malformed \
@@ -44,8 +42,7 @@ pub(crate) fn split(bytes: &[u8]) -> Vec<Result<Vec<u8>, &'static str>> {
         return vec![whole_der(bytes)];
     }
     let (mut crls, mut defect) = (Vec::new(), None);
-    // A program in C may write its string's terminator too. More zeros may have overwritten a list.
-    for part in pem::parts(bytes.strip_suffix(b"\0").unwrap_or(bytes)) {
+    for part in pem::parts(pem::without_terminator(bytes)) {
         let found = match part {
             Ok(Part::Section(section)) if section.label == LABEL => {
                 crls.push(Ok(section.der.to_vec()));
@@ -54,7 +51,10 @@ pub(crate) fn split(bytes: &[u8]) -> Vec<Result<Vec<u8>, &'static str>> {
             Ok(Part::Section(section)) => AnyRef::from_der(&section.der)
                 .is_ok_and(|der| contains_crl(der, NESTING_MAX))
                 .then_some(OTHER_LABEL),
-            Ok(Part::Text(line)) => check_comment(line).err(),
+            Ok(Part::Text(line)) => pem::check_comment(line).err().map(|stray| match stray {
+                Stray::Binary => BINARY,
+                Stray::Unmarked => UNMARKED,
+            }),
             Err(reason) => Some(reason),
         };
         defect = defect.or(found);
@@ -83,21 +83,4 @@ fn contains_crl(der: AnyRef<'_>, depth: usize) -> bool {
     der.tag().is_constructed()
         && (fields.any(is_time)
             || depth > 0 && elements(der).any(|inner| contains_crl(inner, depth - 1)))
-}
-
-/// Whether `text` may be the start of a CRL in base64, which always begins with "MI".
-fn is_base64_der(text: &[u8]) -> bool {
-    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
-    text.starts_with(b"MI") && text.iter().all(is_base64)
-}
-
-/// Fails if a line between PEM sections may be part of a CRL.
-fn check_comment(line: &[u8]) -> Result<(), &'static str> {
-    // Every CRL in DER has a zero byte before its signature.
-    match line {
-        _ if line.contains(&0) => Err(BINARY),
-        [b'#', ..] => Ok(()),
-        _ if pem::is_end(line) || line.windows(BASE64_LINE_MIN).any(is_base64_der) => Err(UNMARKED),
-        _ => Ok(()),
-    }
 }

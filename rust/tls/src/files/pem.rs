@@ -13,6 +13,8 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The fewest characters in a full line of base64, as tools wrap it.
+pub(crate) const BASE64_LINE_MIN: usize = 60;
 
 pub(crate) const UTF16: &str =
     "is text in UTF-16, as Windows PowerShell writes it; save it as UTF-8";
@@ -24,6 +26,15 @@ pub(crate) enum Part<'a> {
     Section(Section),
     /// A line outside the sections, without the spaces around it.
     Text(&'a [u8]),
+}
+
+/// What a line outside the sections holds, if it may be part of a certificate or CRL.
+#[derive(Clone, Copy)]
+pub(crate) enum Stray {
+    /// DER or UTF-16.
+    Binary,
+    /// Base64 or an END line, without a BEGIN line.
+    Unmarked,
 }
 
 /// One PEM section, from its BEGIN line to its END line.
@@ -47,9 +58,52 @@ pub(crate) fn is_utf16(bytes: &[u8]) -> bool {
     bytes.windows(marker.len()).any(|window| window == marker)
 }
 
-/// Whether `line` is the END line of a section.
-pub(crate) fn is_end(line: &[u8]) -> bool {
-    line.starts_with(END.as_bytes())
+/// Whether `text` may be the start of a certificate or CRL in base64, which begins with "MI".
+pub(crate) fn is_base64_der(text: &[u8]) -> bool {
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
+    text.starts_with(b"MI") && text.iter().all(is_base64)
+}
+
+/// Fails if a line between the sections may be part of a certificate or CRL.
+pub(crate) fn check_comment(line: &[u8]) -> Result<(), Stray> {
+    // Every certificate and CRL in DER has a zero byte before its signature.
+    match line {
+        _ if line.contains(&0) => Err(Stray::Binary),
+        [b'#', ..] => Ok(()),
+        _ if line.starts_with(END.as_bytes()) => Err(Stray::Unmarked),
+        _ if line.windows(BASE64_LINE_MIN).any(is_base64_der) => Err(Stray::Unmarked),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the string terminator that a program in C may have written. Further zeros stay, because
+/// they may have overwritten a section.
+pub(crate) fn without_terminator(bytes: &[u8]) -> &[u8] {
+    bytes.strip_suffix(b"\0").unwrap_or(bytes)
+}
+
+/// Finds the first line between the sections that is no comment, and returns its number from 1.
+pub(crate) fn first_stray(bytes: &[u8]) -> Option<(usize, Stray)> {
+    let lines = || {
+        parts(without_terminator(bytes)).filter_map(|part| match part {
+            Ok(Part::Text(line)) => Some(line),
+            _ => None,
+        })
+    };
+    let stray = lines().find_map(|line| check_comment(line).err())?;
+    // Binary data may have line breaks before its first zero, but begins with other control bytes.
+    let is_binary = |line: &[u8]| line.iter().any(|byte| *byte < b'\t');
+    let line = lines().find(|line| is_binary(line) || check_comment(line).is_err())?;
+    let start = line.as_ptr().addr() - bytes.as_ptr().addr();
+    let ends_line = |pair: &&[u8]| matches!(pair, [b'\n' | b'\r', _]) && *pair != b"\r\n";
+    let lines_before = bytes[..=start].windows(2).filter(ends_line).count();
+    Some((lines_before + 1, stray))
+}
+
+/// Whether the first line that is not blank is a comment with `#`.
+pub(crate) fn begins_with_comment(bytes: &[u8]) -> bool {
+    let first = parts(bytes).find(|part| !matches!(part, Ok(Part::Text([]))));
+    matches!(first, Some(Ok(Part::Text(line @ [b'#', ..]))) if check_comment(line).is_ok())
 }
 
 /// Parses all sections, in order. Text between them is ignored.

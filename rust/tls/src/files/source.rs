@@ -11,6 +11,11 @@ use zeroize::Zeroizing;
 use crate::config::{SOURCE_BYTES_MAX, Source};
 use crate::error::Error;
 
+pub(crate) const TRUST_OPTION: &str = "trust";
+/// The remedy for a trust file that is refused because it has no certificate.
+pub(crate) const TRUST_NOBODY: &str =
+    "add a certificate, or to trust nobody, write only a comment line that begins with #";
+
 /// The file permission bits for "others".
 const MODE_OTHERS: u32 = 0o007;
 /// The write permission bit for "others".
@@ -48,6 +53,7 @@ impl Content {
         };
         let content = Self { name, bytes, mode };
         match content.bytes.len() {
+            0 if option == TRUST_OPTION => Err(content.error(format!("is empty; {TRUST_NOBODY}"))),
             0 => Err(content.error("is empty")),
             size if size <= bytes_max => Ok(content),
             _ => Err(content.error(format!("is larger than {bytes_max} bytes"))),

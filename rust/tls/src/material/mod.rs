@@ -30,7 +30,7 @@ use crate::policy::identity::{ClaimRules, IdentityFilter};
 use crate::policy::pattern;
 use crate::session::{group_name, suite_name};
 use crate::verify::path::Trust;
-use crate::verify::{PeerVerifier, admits_any_name, grants_names, is_valid_for_host};
+use crate::verify::{PeerVerifier, admits_any_name, is_valid_for_host};
 use crate::x509::certificate::{Certificate, Name, Presented, malformed};
 use crate::x509::purpose::Purpose;
 
@@ -65,7 +65,6 @@ pub struct Material {
     pub(crate) policy: Arc<Policy>,
     pub(crate) trust: Arc<Trust>,
     pub(crate) verifier: Arc<PeerVerifier>,
-    grants_names: bool,
     sole_public_ca: Option<String>,
     /// The default server certificate.
     server_certificate: Option<Arc<CertifiedKey>>,
@@ -111,7 +110,7 @@ impl Material {
     /// - key and certificate do not match, or the certificate is not valid now or violates the
     ///   profile;
     /// - the key file's permissions are too open for the profile;
-    /// - the trust store is empty, or an option is out of range.
+    /// - the trust store is empty without a file of only comments, or an option is out of range.
     pub fn load(options: &Options) -> Result<Arc<Self>, Error> {
         Self::load_after(options, None)
     }
@@ -166,7 +165,6 @@ impl Material {
                 by_name,
                 refusals,
             }),
-            grants_names: grants_names(options),
             sole_public_ca: trust.anchors.sole_public_ca(&own).map(Certificate::subject),
             trust,
             verifier,
@@ -235,11 +233,6 @@ impl Material {
         self.trust.crls.periods()
     }
 
-    /// Whether `allowed_identities` admits only certain names.
-    pub fn grants_names(&self) -> bool {
-        self.grants_names
-    }
-
     /// Whether clients are asked for a certificate, and any name in it is enough. Public CAs then
     /// admit no client.
     pub fn admits_any_name(&self) -> bool {
@@ -266,6 +259,11 @@ impl Material {
     /// Non-fatal defects found while loading, one sentence each, naming the file or option.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// The trust files with bytes that loading has skipped, one sentence each, naming the line.
+    pub fn errors(&self) -> &[String] {
+        &self.trust.anchors.errors
     }
 
     /// When the server certificate and a separate client certificate expire, in seconds since 1970.

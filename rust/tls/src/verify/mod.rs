@@ -220,17 +220,12 @@ fn client_auth(options: &Options) -> ClientAuth {
     }
 }
 
-/// Whether `allowed_identities` admits only certain names.
-pub(crate) fn grants_names(options: &Options) -> bool {
-    are_specific(grants(options))
-}
-
 /// Whether clients are asked for a certificate, and any name in it is enough.
 pub(crate) fn admits_any_name(options: &Options) -> bool {
     let binds_names = are_specific(options.node_identities.iter().map(|(_, pattern)| pattern));
     let is_own_domain = options.profile == Profile::Spiffe && grants(options).next().is_none();
     client_auth(options) != ClientAuth::None
-        && !(grants_names(options) || binds_names || is_own_domain)
+        && !(are_specific(grants(options)) || binds_names || is_own_domain)
 }
 
 fn grants(options: &Options) -> impl Iterator<Item = &String> {
