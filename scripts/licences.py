@@ -22,6 +22,11 @@ HEAD = """\
 The wheels of ztransport and ztransport-bench contain the Rust crates named below, and Rust's
 standard library (MIT OR Apache-2.0). The text of Apache-2.0 is in the file LICENSE. Python
 dependencies are installed separately, with their own licences. `make lock` writes this file.
+
+The list of retired public roots, rust/tls/src/anchors/public_roots.txt in the source distribution,
+is derived from all releases of webpki-roots, and so from Mozilla's CA Certificate Program. It is
+under the Mozilla Public License 2.0 (https://mozilla.org/MPL/2.0/), and in part under the
+CDLA-Permissive-2.0 below.
 """
 
 

@@ -25,14 +25,19 @@ BOUND_IDS = {"node_identities": {"*": "{node_id}.example"}}
 REQUIRED = {"client_auth": "required"}
 ISRG_ROOT_X2 = "As2b1Z+AgwrsCUrzFko+XM93rN5nBQ0dB7bcFvtaixTb4nFgxLpFlRGJjuoG3/cqFg=="
 """The public key of a root of Let's Encrypt."""
+ENTRUST_EC1 = "AoQTydC6bUF74mzQ61VfZgIaJPRbiWlH47jCffHyAsWfoPZb1YsGGYZPUxBtByQnoQ=="
+"""The public key of a root that Mozilla has retired."""
+RETIRED_NAME = "CN=TeliaSonera Root CA v1,O=TeliaSonera"
 
 
 @pytest.fixture
 def public():
+    return with_key(ISRG_ROOT_X2)
+
+
+def with_key(point):
     """Return a CA certificate with the key of a real public root."""
-    key = ec.EllipticCurvePublicKey.from_encoded_point(
-        ec.SECP384R1(), base64.b64decode(ISRG_ROOT_X2)
-    )
+    key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP384R1(), base64.b64decode(point))
     signer, name = Issued("signer"), x509.Name.from_rfc4514_string("CN=public")
     dates = datetime(2020, 1, 1, tzinfo=UTC), datetime(2200, 1, 1, tzinfo=UTC)
     builder = x509.CertificateBuilder(signer.name, name, key, 1, *dates)
@@ -83,6 +88,27 @@ async def test_a_listener_does_not_start_if_any_name_from_only_public_cas_is_eno
 ):
     found = await refusal(config(authority.issue(LOOPBACK), trust=[public], **settings))
     assert ("only public CAs are trusted, such as CN=public" in found) == bool(found) == is_wide
+
+
+async def test_a_retired_root_and_its_issuing_cas_stay_public(authority):
+    async def is_public(*trust):
+        tls = config(authority.issue(LOOPBACK), trust=trust, **REQUIRED)
+        return "only public CAs" in await refusal(tls)
+
+    root = Issued(RETIRED_NAME.removeprefix("CN="))
+    issuing = Issued("issuing", root)
+    assert await is_public(with_key(ENTRUST_EC1))
+    assert await is_public(issuing.pem)
+    assert not await is_public(with_key(ENTRUST_EC1), authority.certificate_pem)
+    # With this root in the trust store, its key shows that it only has the name of a public one.
+    assert not await is_public(issuing.pem, root.pem)
+
+
+async def test_a_listener_with_a_public_ca_still_starts_after_its_last_pin_is_removed(
+    authority, public
+):
+    tls = config(authority.issue(LOOPBACK), trust=[public, b"# partners"], **REQUIRED)
+    assert await refusal(tls) == ""
 
 
 @any_name_or_not

@@ -214,7 +214,7 @@ pub struct Options {
     /// chain.
     pub trust: Vec<TrustSource>,
     /// The roots of public CAs, which admit a client only if names are granted. They add no trust.
-    /// Default: Mozilla's list.
+    /// Default: Mozilla's list. The roots that have left that list count as public too.
     pub public_roots: &'static [TrustAnchor<'static>],
     /// Whether a server requests client certificates. Default: no.
     pub client_auth: ClientAuth,

@@ -14,6 +14,7 @@
 pub(crate) mod ca;
 pub(crate) mod named_trust;
 pub(crate) mod public_cas;
+mod retired_roots;
 
 use std::sync::Arc;
 
