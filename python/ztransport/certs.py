@@ -108,7 +108,8 @@ class Authority:
             now - datetime.timedelta(minutes=CLOCK_SKEW_MINUTES),
             now + datetime.timedelta(days=days),
         )
-        number = x509.CRLNumber(int(now.timestamp()))
+        # The number counts microseconds, so that it orders two lists of the same second.
+        number = x509.CRLNumber(int(now.timestamp() * 1e6))
         builder = builder.add_extension(number, critical=False)
         builder = builder.add_extension(_key_identifier(self._certificate), critical=False)
         for leaf in leaves:

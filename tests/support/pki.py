@@ -12,8 +12,8 @@ import ztransport as zt
 YEAR = 365 * 24
 
 
-def _at(hours):
-    return datetime.now(UTC) + timedelta(hours=hours)
+def _at(hours, now=None):
+    return (now or datetime.now(UTC)) + timedelta(hours=hours)
 
 
 class Issued:
@@ -33,11 +33,23 @@ class Issued:
         self.key_pem = self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         self.chain = [self, *issuer.chain] if issuer else []
 
-    def crl(self, serials=(), *, age=1, left=YEAR, extensions=(), encoding=Encoding.PEM, name=None):
-        start, name = _at(-age), name or self.name
+    def crl(
+        self,
+        serials=(),
+        *,
+        age=1,
+        left=YEAR,
+        extensions=(),
+        encoding=Encoding.PEM,
+        name=None,
+        number=1,
+        now=None,
+    ):
+        start, name = _at(-age, now), name or self.name
         entries = [x509.RevokedCertificateBuilder(serial, start).build() for serial in serials]
         builder = x509.CertificateRevocationListBuilder(name, start, _at(left), [], entries)
-        for extension in x509.CRLNumber(1), *extensions:
+        numbers = [] if number is None else [x509.CRLNumber(number)]
+        for extension in *numbers, *extensions:
             builder = builder.add_extension(extension, critical=False)
         return builder.sign(self.key, hashes.SHA256()).public_bytes(encoding)
 

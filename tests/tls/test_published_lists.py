@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+from datetime import UTC, datetime
 
 import pytest
 from cryptography import x509
@@ -60,6 +61,50 @@ def test_an_older_list_adds_its_revocations_and_only_a_newer_one_lifts_any(root,
         material = load(rest, lists, after=material)
         assert [one for one in leaves if "was revoked" in one.refusal(material)] == expected
         assert good.refusal(material) == ""
+
+
+@pytest.mark.parametrize(
+    ("age", "number", "is_lifted"),
+    [
+        (1, 256, True),
+        (1, 255, True),
+        (1, None, True),
+        (1, 254, False),
+        (2, 256, True),
+        (2, 255, False),
+        (3, 256, False),
+    ],
+)
+def test_a_list_lifts_a_revocation_only_if_date_and_number_agree_that_it_is_later(
+    root, load, age, number, is_lifted
+):
+    leaf, now = Issued("leaf", root), datetime.now(UTC)
+    key = [x509.AuthorityKeyIdentifier(b"root", None, None)]
+    before = load(root.crl([leaf.serial], age=2, number=255, now=now))
+    material = load(root.crl(age=age, number=number, now=now, extensions=key), after=before)
+    assert ("was revoked" not in leaf.refusal(material)) == is_lifted
+    assert (material.warnings == []) == is_lifted
+    assert Issued("leaf", root).refusal(material) == ""
+    assert leaf.refusal(load(root.crl(age=0, number=257), after=material)) == ""
+
+
+def test_a_ca_that_counts_from_the_start_again_locks_out_only_whom_it_has_revoked(root, load):
+    revoked, good = Issued("leaf", root), Issued("leaf", root)
+    expired = root.crl([revoked.serial], age=72, left=-1, number=900)
+    material = load(expired, root.crl(age=3, number=1))
+    for number in 2, 3:
+        assert ("was revoked" in revoked.refusal(material), good.refusal(material)) == (True, "")
+        material = load(latest := root.crl(age=4 - number, number=number), after=material)
+    assert revoked.refusal(load(latest)) == ""
+
+
+def test_the_projects_ca_can_undo_a_revocation_within_a_second(authority, tmp_path):
+    leaf, material = authority.issue("a"), None
+    tls = zt.TLSConfig(trust=[authority.certificate_pem], crl_paths=[tmp_path / "crl"])
+    for revoked in [leaf], []:
+        (tmp_path / "crl").write_bytes(authority.revoke(revoked))
+        material = tls._after(material).load()
+    assert material.warnings == []
 
 
 def test_a_revocation_outlasts_a_gap_before_the_older_list(root, load):

@@ -5,6 +5,7 @@ pub(crate) mod format;
 pub(crate) mod revocation;
 pub(crate) mod scope;
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -129,8 +130,8 @@ impl Crl {
         self.header.next_update.to_unix_duration().as_secs() <= now.as_secs()
     }
 
-    /// Sorts a CA's CRLs from old to new. The number decides only within a second, because a CA
-    /// that is restored or moved may count from the start again.
+    /// Sorts a CA's CRLs from old to new, to find the one that must be current. The number decides
+    /// only within a second, so that a CA which counts from the start again locks nobody out.
     pub(crate) fn edition(&self) -> impl Ord {
         let header = &self.header;
         (header.this_update.to_unix_duration(), &header.number)
@@ -191,9 +192,35 @@ impl Crl {
         self.edition() >= other.edition() && self.has_coverage_of(other) != Some(false)
     }
 
+    /// Whether this CRL ends the revocations of `other`, given that both cover the same certificates.
+    ///
+    /// The date alone does not show which is later, because a CA's clock may be set back. Nor does
+    /// the number, because a CA may count from the start again. So neither may be earlier, and one
+    /// must be later: a CA may issue two lists in a second, or give all of them the same number.
+    pub(crate) fn outdates(&self, other: &Self) -> bool {
+        let (own, its) = (&self.header, &other.header);
+        let by_date = (own.this_update.to_unix_duration()).cmp(&its.this_update.to_unix_duration());
+        let numbers = own.number.as_ref().zip(its.number.as_ref());
+        let by_number = numbers.map_or(Ordering::Equal, |(own, its)| own.cmp(its));
+        match (by_date, by_number) {
+            (Ordering::Less, _) | (_, Ordering::Less) => false,
+            (Ordering::Equal, Ordering::Equal) => self.der == other.der || self.lists_all_of(other),
+            _ => true,
+        }
+    }
+
     /// Whether this CRL can take the place of `other` without lifting a revocation.
     pub(crate) fn includes(&self, other: &Self) -> bool {
+        self.may_replace(other) && self.lists_all_of(other)
+    }
+
+    /// Whether this CRL outdates `other`, and nothing shows that it covers other certificates.
+    pub(crate) fn may_replace(&self, other: &Self) -> bool {
+        self.has_coverage_of(other) != Some(false) && self.outdates(other)
+    }
+
+    fn lists_all_of(&self, other: &Self) -> bool {
         let mut serials = other.serials.iter();
-        self.may_succeed(other) && serials.all(|place| self.lists(&other.der[place.clone()]))
+        serials.all(|place| self.lists(&other.der[place.clone()]))
     }
 }

@@ -23,8 +23,8 @@ pub(crate) const CRLS_OPTION: &str = "crl_paths";
 pub(crate) struct Crls {
     /// The CRLs, sorted newest first, because the first that covers a certificate must be current.
     crls: Vec<Arc<Crl>>,
-    /// Earlier CRLs that have left the sources without a successor. They still revoke, so that an
-    /// older CRL lifts nothing. They cover no certificate, so their expiry refuses nobody.
+    /// Earlier CRLs that have left the sources before any outdated them. They still revoke, so that
+    /// an older CRL lifts nothing. They cover no certificate, so their expiry refuses nobody.
     retained: Vec<Arc<Crl>>,
     /// Each source, and whether it is the node's own rather than inherited.
     sources: Vec<(Source, bool)>,
@@ -83,7 +83,7 @@ impl Crls {
             }
             crls.push(Arc::new(crl));
         }
-        let is_kept = |old: &&Arc<Crl>| !crls.iter().any(|new| new.may_succeed(old));
+        let is_kept = |old: &&Arc<Crl>| !crls.iter().any(|new| new.may_replace(old));
         let earlier = in_force.into_iter().flat_map(Self::revoking);
         Ok(Self {
             retained: earlier.filter(is_kept).cloned().collect(),
@@ -157,7 +157,7 @@ impl Crls {
 
     /// The CRLs whose entries are in force.
     fn revoking(&self) -> impl Iterator<Item = &Arc<Crl>> {
-        let is_ignored = |crl: &Arc<Crl>| crl.is_leftover && self.has_successor(crl);
+        let is_ignored = |crl: &Arc<Crl>| crl.is_leftover && self.is_outdated(crl);
         let current = self.iter().filter(move |crl| !is_ignored(crl));
         current.chain(&self.retained)
     }
@@ -167,8 +167,8 @@ impl Crls {
         self.iter().take_while(|other| !Arc::ptr_eq(other, crl))
     }
 
-    fn has_successor(&self, crl: &Arc<Crl>) -> bool {
-        self.newer_than(crl).any(|new| new.succeeds(crl))
+    fn is_outdated(&self, crl: &Arc<Crl>) -> bool {
+        (self.newer_than(crl)).any(|new| new.succeeds(crl) && new.outdates(crl))
     }
 
     fn contains(&self, crl: &Crl) -> bool {
@@ -213,9 +213,10 @@ impl Crls {
             let replaces =
                 |new: &&Arc<Crl>| new.has_coverage_of(old).unwrap_or(new.file == old.file);
             let resembles = |new: &&Arc<Crl>| new.only_resembles(old) && !before.contains(new);
+            let is_retained = self.retained.iter().any(|kept| Arc::ptr_eq(kept, old));
             match self.iter().find(replaces) {
-                _ if before.has_successor(old) => None,
-                Some(new) => (new.edition() < old.edition()).then(|| rolled_back(new, old)),
+                _ if before.is_outdated(old) => None,
+                Some(new) => is_retained.then(|| rolled_back(new, old)),
                 None if self.is_mandatory => self.iter().find(resembles).map(|new| rekeyed(new)),
                 None => None,
             }
@@ -295,7 +296,9 @@ fn expired(crl: &Crl) -> Error {
 fn rolled_back(new: &Crl, old: &Crl) -> String {
     format!(
         "{}: the revocation list of {} from {} is older than the one from {} that it replaces, \
-         whose revocations stay in force until the node restarts; fetch the newest list",
+         or has no higher number, so the revocations of both stay in force until a list is later \
+         by date and number; fetch the newest list, or restart the node if the CA counts from the \
+         start again",
         new.file, new.header.issuer, new.header.this_update, old.header.this_update
     )
 }
