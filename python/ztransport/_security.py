@@ -247,6 +247,7 @@ class TLSConfig:
             close_at_expiry=self.close_at_expiry,
             in_force=vars(self).get("_in_force"),
             dials=vars(self).get("_dials", self.dial != "plaintext"),
+            checks_public_names=vars(self).get("_checks_public_names", False),
         )
         for warning in material.warnings:
             _logger.warning("%s", warning)
@@ -301,6 +302,14 @@ class TLSConfig:
 def for_both_sides(tls: TLSConfig | None) -> TLSConfig | None:
     """Return the settings of a proxy, whose revocation lists are known to check dialled servers."""
     return tls._with(client_auth=str(tls.client_auth)) if isinstance(tls, TLSConfig) else tls
+
+
+def for_checked_names(tls: TLSConfig) -> TLSConfig:
+    """Return the settings of a server that itself checks the names which public CAs vouch for.
+
+    If certificates are optional, a client of a public CA then connects as an anonymous one does.
+    """
+    return tls._with(_checks_public_names=True)
 
 
 def _file(given: object) -> Path | None:

@@ -43,16 +43,17 @@ class Admission:
         self._tls = tls
         self._is_command = is_command.get()
         self._listener: tuple[str, Accept] | None = None
-        self._admits_any_name = False
+        self._refuses_public_clients = False
         self._sole_public_ca: str | None = None
         self._system_ca: str | None = None
         self._logged: list[str] = []
 
     def inspect(self, material: Material) -> None:
         """Record what newly loaded settings trust. This reads the system's CAs, so it blocks."""
-        self._admits_any_name = material._admits_any_name()
-        if self._admits_any_name:
+        self._refuses_public_clients = material._refuses_public_clients()
+        if self._refuses_public_clients:
             self._sole_public_ca = material._sole_public_ca()
+        if material._admits_any_name():
             self._system_ca = material._system_ca()
 
     def check(self, accept: Accept, *, dials_tls: bool) -> None:
@@ -84,7 +85,7 @@ class Admission:
 
     def _refusals(self, tls: TLSConfig, accept: Accept, *, dials_tls: bool) -> Iterator[str]:
         spell, accepts_tls = self._spell, accept != "plaintext"
-        if accepts_tls and self._admits_any_name and "system" in tls.trust:
+        if accepts_tls and self._refuses_public_clients and "system" in tls.trust:
             yield (
                 f"{spell('trust', 'system')} would admit everybody who has a client certificate "
                 f"from any system CA: {self._remedy()}"

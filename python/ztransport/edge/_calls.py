@@ -67,6 +67,12 @@ class Caller:
         return {CALLER: self.name.encode(), CALLER_ORIGIN: origin.encode()}
 
 
+class PublicCaller(Caller):
+    """A caller whose certificate is from a public CA, and who may therefore be anybody."""
+
+    __slots__ = ()
+
+
 ANONYMOUS: Final = Caller("", "anonymous", "none")
 """A caller without credentials."""
 

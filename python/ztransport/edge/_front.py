@@ -15,6 +15,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport._errors import error_reply
+from ztransport._security import for_checked_names
 from ztransport.edge import _watched, zeebe
 from ztransport.edge._access.interceptor import Access
 from ztransport.edge._calls import Call, Interceptor, Proceed, chained
@@ -213,6 +214,20 @@ class Front(ABC):
     @abstractmethod
     def _forward(self, call: Call) -> Awaitable[bytes]:
         """Forward a call. The errors that its client should get must be `Error.passed_on`."""
+
+
+def listener_tls(
+    tls: zt.TLSConfig | None, authentication: Interceptor | None, access: Interceptor
+) -> zt.TLSConfig | None:
+    """Let clients of public CAs connect, if the access rules will check their names.
+
+    A program's own interceptors, subclasses included, might take any name for a permission.
+    """
+    if type(authentication) is not Authentication or type(access) is not Access:
+        return tls
+    if isinstance(tls, zt.TLSConfig) and authentication._reads_certificates:
+        return for_checked_names(tls)
+    return tls
 
 
 def _default_limits(tls: zt.TLSConfig | None, **given: int) -> zt.Limits:

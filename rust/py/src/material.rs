@@ -24,7 +24,7 @@ pub(crate) struct Material {
 impl Material {
     /// Loads and validates all TLS settings. Each source is a path, or the content as `bytes`.
     #[new]
-    #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, inherited_revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry, in_force=None, dials=true))]
+    #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, inherited_revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry, in_force=None, dials=true, checks_public_names=false))]
     #[expect(
         clippy::too_many_arguments,
         reason = "they are keyword arguments in Python"
@@ -54,6 +54,7 @@ impl Material {
         close_at_expiry: bool,
         in_force: Option<&Bound<'_, Material>>,
         dials: bool,
+        checks_public_names: bool,
     ) -> PyResult<Material> {
         let options = Options {
             certificate_chain: certificate_chain.map(source).transpose()?,
@@ -84,6 +85,7 @@ impl Material {
             groups,
             close_at_expiry,
             dials,
+            checks_public_names,
             ..Options::default()
         };
         let in_force = in_force.map(|material| &*material.get().inner);
@@ -186,9 +188,14 @@ impl Material {
             .collect()
     }
 
-    /// Whether clients are asked for a certificate, and any name in it is enough.
+    /// Whether clients are asked for a certificate, and any name from a private CA is enough.
     fn _admits_any_name(&self) -> bool {
         self.inner.admits_any_name()
+    }
+
+    /// Whether the handshake fails for each client whose certificate is from a public CA.
+    fn _refuses_public_clients(&self) -> bool {
+        self.inner.refuses_public_clients()
     }
 
     /// Return the name of a trusted public CA, if nothing else is trusted.
@@ -293,10 +300,12 @@ pub(crate) fn session_dict<'py>(
     facts.set_item("issuers", issuers)?;
     facts.set_item("server_name", &session.server_name)?;
     facts.set_item("own_subject", &session.own_subject)?;
-    let identity = session.identity.as_ref();
-    facts.set_item(
-        "identity",
-        identity.map(|names| (&names.dns, &names.uri, &names.ip)),
-    )?;
+    for (key, identity) in [
+        ("identity", &session.identity),
+        ("public_identity", &session.public_identity),
+    ] {
+        let names = identity.as_ref();
+        facts.set_item(key, names.map(|names| (&names.dns, &names.uri, &names.ip)))?;
+    }
     Ok(facts)
 }

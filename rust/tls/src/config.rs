@@ -216,6 +216,11 @@ pub struct Options {
     /// The roots of public CAs, which admit a client only if names are granted. They add no trust.
     /// Default: Mozilla's list. The roots that have left that list count as public too.
     pub public_roots: &'static [TrustAnchor<'static>],
+    /// Whether the application checks the names in the client certificates of public CAs. Where
+    /// certificates are optional and no names are granted, such a client is then not refused. It is
+    /// as unauthenticated as one without a certificate, but has a
+    /// [`public_identity`](crate::Session::public_identity). Default: no.
+    pub checks_public_names: bool,
     /// Whether a server requests client certificates. Default: no.
     pub client_auth: ClientAuth,
     /// Whether a client checks the server's certificate against the dialled host (RFC 9525).
@@ -263,6 +268,7 @@ impl Default for Options {
             clock: Arc::new(DefaultTimeProvider),
             trust: vec![TrustSource::Chain],
             public_roots: webpki_roots::TLS_SERVER_ROOTS,
+            checks_public_names: false,
             client_auth: ClientAuth::default(),
             verify_hostname: true,
             require_alpn: true,

@@ -21,6 +21,10 @@ pub struct Session {
     pub certificate_not_after: Option<u64>,
     /// The names in the peer's leaf; `None` if it presented no certificate.
     pub identity: Option<Identity>,
+    /// On a server with [`checks_public_names`](crate::Options::checks_public_names): the names in a
+    /// client's leaf from a public CA. `identity` and `peer_certificates` are then empty, so that
+    /// code which does not know this field takes the client for anonymous.
+    pub public_identity: Option<Identity>,
     /// On a server: the name that the client sent by SNI.
     pub server_name: Option<String>,
     /// On a server: the subject of the certificate that this server presented (RFC 4514).
@@ -55,6 +59,7 @@ impl Session {
             peer_certificates: presented.iter().map(|der| der.to_vec()).collect(),
             certificate_not_after: leaf.as_ref().map(|leaf| leaf.not_after().as_secs()),
             identity: leaf.as_ref().map(Identity::read),
+            public_identity: None,
             server_name: None,
             own_subject: None,
         })

@@ -125,6 +125,7 @@ def _who(caller: Caller) -> tuple[object, ...]:
     # Return the cache key for a caller. `Caller` itself will not do, because its equality ignores
     # fields that rules match, such as the groups.
     return (
+        type(caller),
         caller.name,
         caller.kind,
         caller.source,

@@ -37,7 +37,7 @@ from ztransport.edge._access.rules import (
     warn,
     warn_of_missing_logins,
 )
-from ztransport.edge._calls import Call, Caller, Proceed
+from ztransport.edge._calls import Call, Caller, Proceed, PublicCaller
 from ztransport.edge._credentials import LOGINS, Logins
 from ztransport.edge._revocation import Guard
 from ztransport.edge._watched import Watched
@@ -229,4 +229,6 @@ def _refusal(
         text = f"{subject} needs credentials, and this call has none: send a token or a password"
         return error_reply(Status.UNAUTHENTICATED, f"{text}, or use a client certificate")
     text = f"{caller.name} may not call {subject}: no rule of the edge allows it"
+    if isinstance(caller, PublicCaller):
+        text += ". Its certificate is from a public CA, so callers must have its name or its domain"
     return error_reply(Status.PERMISSION_DENIED, text)

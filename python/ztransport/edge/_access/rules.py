@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import logging
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
@@ -17,7 +18,7 @@ from ztransport._formats.files import TABLE_BYTES_MAX, read_toml
 from ztransport._types import public
 from ztransport.config import check_choice
 from ztransport.edge import zeebe
-from ztransport.edge._calls import ANONYMOUS, Caller, Source
+from ztransport.edge._calls import ANONYMOUS, Caller, PublicCaller, Source
 from ztransport.edge._credentials import Logins
 
 _logger = logging.getLogger("ztransport.edge")
@@ -36,6 +37,9 @@ SEPARATE_TENANTS: Final = (
 
 _JOB_METHODS: Final = frozenset(f"{zeebe.SERVICE}/{name}" for name in zeebe.JOB_CALLS)
 
+_FIXED_DOMAIN: Final = re.compile(r"[^*]*|[^:]*\*[^*:]*(\.[^*.:]+){2}|[^*:]+://[^*/]+/.*")
+"""A pattern without a wildcard, one that ends in two fixed labels, or a URI with a fixed host."""
+
 
 class _Omitted(str):
     """The default of ``sources``. Unlike a written ``*``, it does not choose all origins."""
@@ -49,7 +53,11 @@ class Rule:
     """Allows calls that match all of its fields. A lone string is one pattern."""
 
     callers: Sequence[str] | None = None
-    """Patterns for the caller's name. Only ``anonymous`` matches callers without credentials."""
+    """Patterns for the caller's name. Only ``anonymous`` matches callers without credentials.
+
+    A certificate of a public CA matches only a pattern with a fixed domain, such as
+    ``*.shop.example``, unless the listener grants names itself.
+    """
     calls: Sequence[str]
     """Zeebe's calls by name, and any other as ``Service/Method``."""
     resources: Sequence[str] = ("*",)
@@ -164,6 +172,8 @@ class Rule:
         names = ("*",) if self.callers is None else self.callers
         if caller.kind == "anonymous":
             return ANYBODY in names
+        if isinstance(caller, PublicCaller):
+            names = [name for name in names if _fixes_domain(name, caller.name)]
         return any(_matches(caller.name, name) for name in names if name != ANYBODY)
 
 
@@ -289,6 +299,15 @@ def warn(place: object, rules: tuple[Rule, ...]) -> None:
 def _admits_everybody(rule: Rule) -> bool:
     is_everything = zeebe_calls(*rule.calls) == zeebe.CALLS and "*" in rule.resources
     return is_everything and rule._is_for(ANONYMOUS)
+
+
+def _fixes_domain(pattern: str, name: str) -> bool:
+    """Whether only the owner of a domain can get a public certificate that matches the pattern.
+
+    A fixed beginning is not enough, since anybody can get ``billing-1.evil.example``. Nor is a
+    fixed end if the certificate's ``name`` is a URI, whose end is its path.
+    """
+    return (":" in pattern) == (":" in name) and _FIXED_DOMAIN.fullmatch(pattern) is not None
 
 
 def _is_call(pattern: str, method: str) -> bool:

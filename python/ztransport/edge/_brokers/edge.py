@@ -44,7 +44,7 @@ from ztransport.edge import zeebe
 from ztransport.edge._brokers.jobs import Jobs
 from ztransport.edge._calls import CALLER, CALLER_ORIGIN, Call, Interceptor, Proceed
 from ztransport.edge._forwarding import Forwarder, Route, without_address
-from ztransport.edge._front import Front, _default_limits
+from ztransport.edge._front import Front, _default_limits, listener_tls
 from ztransport.edge.zeebe import TOPOLOGY
 from ztransport.gateway import Brokers, open_brokers
 from ztransport.grpc import Status
@@ -198,7 +198,7 @@ async def open_edge(
         zt.open_node,
         cluster=cluster,
         node_id=node_id,
-        tls=for_both_sides(tls),
+        tls=listener_tls(for_both_sides(tls), authentication, access),
         drain_timeout=drain_timeout,
         limits=limits,
         **settings,

@@ -19,7 +19,7 @@ from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings, check_type
 from ztransport.edge import zeebe
 from ztransport.edge._access.rules import SEPARATE_TENANTS
 from ztransport.edge._calls import Call, Interceptor, Proceed
-from ztransport.edge._front import Front, _default_limits
+from ztransport.edge._front import Front, _default_limits, listener_tls
 from ztransport.edge._own_token import OwnToken
 from ztransport.edge._upstream.jobs import JobRelay
 from ztransport.edge._upstream.route import ZEEBE_METHODS, UpstreamRoute, is_method
@@ -196,7 +196,7 @@ async def open_upstream_edge(
             None,
             cluster=cluster,
             node_id=node_id,
-            tls=tls and tls._used(to_dial=False),
+            tls=listener_tls(tls and tls._used(to_dial=False), authentication, access),
             limits=limits,
             drain_timeout=drain_timeout,
             **settings,

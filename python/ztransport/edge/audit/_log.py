@@ -23,7 +23,7 @@ from ztransport._formats.updates import warn_if_readable
 from ztransport._types import public
 from ztransport._ztransport import audit_fields, audit_line
 from ztransport.config import check_choice, check_range
-from ztransport.edge._calls import Call, Event, Proceed
+from ztransport.edge._calls import Call, Event, Proceed, PublicCaller
 from ztransport.edge._own_token import REFUSED
 from ztransport.edge.audit._file import File, disk
 from ztransport.edge.audit._refusals import Refusals
@@ -339,7 +339,9 @@ class AuditLog:
         address = call.details.get("client_address") or (call.peer.address or "").rpartition(":")[0]
         self._written.set()
         size = len(body) + _FRAME_BYTES
-        return self._refusals.admit(str(address), call.caller.name, size, time.monotonic())
+        # Anybody can get any number of names from a public CA, so these count as anonymous.
+        actor = "" if isinstance(call.caller, PublicCaller) else call.caller.name
+        return self._refusals.admit(str(address), actor, size, time.monotonic())
 
     def _append(self, body: bytes) -> None:
         file = self._files[-1]

@@ -24,10 +24,11 @@ import trio
 
 import ztransport as zt
 from ztransport._errors import Rejected, error_reply
+from ztransport._security import Identity
 from ztransport._types import public
 from ztransport.config import check_several
 from ztransport.edge import _watched
-from ztransport.edge._calls import ANONYMOUS, Call, Caller, Proceed, Proof, Source
+from ztransport.edge._calls import ANONYMOUS, Call, Caller, Proceed, Proof, PublicCaller, Source
 from ztransport.edge._credentials import (
     LOGINS,
     ClientCertificate,
@@ -147,6 +148,7 @@ class Authentication:
         self._foreign = ForeignTokens()
         self._ignored = IgnoredCredentials(self._proxies)
         self._logins = self._find_logins()
+        self._reads_certificates = any(type(one) is Certificates for one in self._authenticators)
 
     @property
     def problem(self) -> str:
@@ -251,7 +253,8 @@ class Authentication:
         metadata = call.metadata
         if (login := connection.recent.get(metadata.get("authorization", b""))) is None:
             return None
-        proven, now, certificate = login[1], trio.current_time(), connection.certificate
+        proven, now = login[1], trio.current_time()
+        certificate = connection.certificate or connection.public
         if now >= proven.until or now >= proven.renew_at or proven.is_revoked():
             return None
         if certificate is not None and certificate.not_after < time.time():
@@ -311,13 +314,13 @@ class Authentication:
     def _read(self, call: Call, connection: _Connection) -> tuple[Shown, Proven | None]:
         """Remove the credentials from a call's metadata, and return them.
 
-        The second result is the caller that a trusted proxy has already identified, if any.
+        The second result is the caller that a trusted proxy or a public CA has identified, if any.
         """
         authorization = call.metadata.pop("authorization", b"")
         forwarded = {name: call.metadata.pop(name, b"") for name in self._proxy_headers}
         shown = Shown(authorization, connection.certificate, connection.turn, connection.host)
         if (proxy := connection.proxy) is None:
-            return shown, None
+            return shown, None if authorization else _named_by(connection.public, PublicCaller)
         proxy._refuse_repeats(call)
         # Behind a proxy, the connection's certificate identifies the proxy itself, so use the
         # client certificate that it forwards.
@@ -335,12 +338,26 @@ class Authentication:
             certificate = ClientCertificate(tls.identity, thumbprint_of(tls.certificate), end)
         proxies = (one for one in self._proxies if one.is_at(peer.address or "", certificate))
         host = (peer.address or "").rpartition(":")[0]
-        return _Connection(certificate, next(proxies, None), trio.Lock(), host, {})
+        public = _public_certificate(peer)
+        return _Connection(certificate, public, next(proxies, None), trio.Lock(), host, {})
+
+
+def _public_certificate(peer: zt.Peer) -> ClientCertificate | None:
+    facts = peer._tls()
+    if facts is None or facts["public_identity"] is None:
+        return None
+    identity = Identity(*map(tuple, facts["public_identity"]))
+    return ClientCertificate(identity, "", facts["certificate_not_after"])
+
+
+def _named_by(certificate: ClientCertificate | None, kind: type[Caller]) -> Proven | None:
+    names = (certificate.identity.uri or certificate.identity.dns) if certificate else ()
+    return Proven(kind(names[0], "client", "certificate", "certificate")) if names else None
 
 
 def _check_expiry(connection: _Connection, shown: Shown) -> None:
     """Refuse expired certificates: TLS checks dates only once, in the handshake."""
-    for certificate in (connection.certificate, shown.certificate):
+    for certificate in (connection.certificate, connection.public, shown.certificate):
         if certificate is not None and certificate.not_after < int(time.time()):
             error = refused("the client certificate has expired: connect again with a new one")
             is_proxys = connection.proxy is not None and certificate is connection.certificate
@@ -372,6 +389,10 @@ class _Connection(NamedTuple):
     """The authentication state of one client connection."""
 
     certificate: ClientCertificate | None
+    public: ClientCertificate | None
+    """A certificate of a public CA whose name the listener has not granted. Only access rules may
+    rely on its name, so authenticators and proxies do not see it.
+    """
     proxy: Proxy | None
     turn: trio.Lock
     host: str
@@ -385,6 +406,7 @@ class Certificates:
 
     The name is the certificate's first URI (a SPIFFE id, for example), or its first DNS name if it
     has no URI. The listener must ask for certificates: ``TLSConfig(client_auth="optional")``.
+    A certificate of a public CA then counts only for the rules that name it; see `Rule.callers`.
     """
 
     accepts = "client certificates without an authorization header"
@@ -393,10 +415,7 @@ class Certificates:
 
     async def authenticate(self, shown: Shown) -> Proven | None:
         """Return the caller that the certificate names."""
-        if shown.authorization or shown.certificate is None:
-            return None
-        names = shown.certificate.identity.uri or shown.certificate.identity.dns
-        return Proven(Caller(names[0], "client", "certificate", "certificate")) if names else None
+        return None if shown.authorization else _named_by(shown.certificate, Caller)
 
     async def check(self) -> None:
         """Do nothing: this authenticator has no settings that could be wrong."""

@@ -296,13 +296,13 @@ impl Anchors {
         valid.map(|one| &one.certificate)
     }
 
-    /// A trusted CA that is not known to be public, but is in the operating system's store, or was
+    /// A chosen CA that is not known to be public, but is in the operating system's store, or was
     /// issued by one that is.
     pub(crate) fn system_ca(&self, algorithms: &WebPkiSupportedAlgorithms) -> Option<&Certificate> {
         let store = rustls_native_certs::load_native_certs().certs;
         let roots = store.iter().flat_map(webpki::anchor_from_trusted_cert);
         let roots: Vec<_> = roots.collect();
-        let valid = self.cas.iter().filter(|ca| !ca.has_expired);
+        let valid = self.chosen.iter().filter(|ca| !ca.has_expired);
         let mut private = valid.filter(|ca| !self.public.contains(&ca.certificate));
         let found = private.find(|ca| public_cas::leads_to(ca, &roots, algorithms));
         found.map(|ca| &ca.certificate)

@@ -291,6 +291,10 @@ impl Filter {
             return None;
         };
         let mut session = Session::read(connection)?;
+        if self.is_peer_public() {
+            session.public_identity = session.identity.take();
+            session.peer_certificates.clear();
+        }
         if let Connection::Server(listener) = &**connection {
             let name = listener.server_name();
             session.server_name = name.map(str::to_owned);

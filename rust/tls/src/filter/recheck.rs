@@ -40,7 +40,8 @@ impl Filter {
     }
 
     /// Whether `material` has withdrawn its trust in the peer: the peer's pin or one of its CAs has
-    /// left the files and bytes of `trust`, and its chain no longer verifies.
+    /// left the files and bytes of `trust`, and its chain no longer verifies, or no longer
+    /// authenticates it.
     ///
     /// Call it with each new material, because a CA that is added now may be removed later.
     pub fn is_distrusted_by(&mut self, material: &Material) -> bool {
@@ -49,8 +50,11 @@ impl Filter {
         };
         let (named, algorithms) = (&material.trust.anchors.named, &material.trust.algorithms);
         let issuers = presented.iter().chain(&issuers.intermediates);
+        let is_as_trusted = |again: VerifiedIssuers| !again.is_public || self.is_peer_public();
         let is_distrusted = (self.named_trust).is_reduced_for(named, leaf, issuers, algorithms)
-            && self.verify_again(material, leaf, presented).is_err();
+            && !self
+                .verify_again(material, leaf, presented)
+                .is_ok_and(is_as_trusted);
         if !is_distrusted {
             self.named_trust = named.clone();
         }
@@ -123,6 +127,11 @@ impl Filter {
             Stage::Open(connection) if !self.is_handshaking() => connection.peer_certificates(),
             _ => None,
         };
-        presented.is_some_and(|presented| !presented.is_empty())
+        presented.is_some_and(|presented| !presented.is_empty()) && !self.is_peer_public()
+    }
+
+    /// Whether the peer stays unauthenticated, because its certificate is from a public CA.
+    pub(super) fn is_peer_public(&self) -> bool {
+        (self.issuers.as_ref()).is_some_and(|issuers| issuers.is_public)
     }
 }

@@ -29,8 +29,8 @@ use crate::material::server_names::ByServerName;
 use crate::policy::identity::{ClaimRules, IdentityFilter};
 use crate::policy::pattern;
 use crate::session::{group_name, suite_name};
-use crate::verify::path::Trust;
-use crate::verify::{PeerVerifier, admits_any_name, is_valid_for_host};
+use crate::verify::path::{PublicClients, Trust};
+use crate::verify::{PeerVerifier, is_valid_for_host, public_clients};
 use crate::x509::certificate::{Certificate, Name, Presented, malformed};
 use crate::x509::purpose::Purpose;
 
@@ -233,10 +233,14 @@ impl Material {
         self.trust.crls.periods()
     }
 
-    /// Whether clients are asked for a certificate, and any name in it is enough. Public CAs then
-    /// admit no client.
+    /// Whether clients are asked for a certificate, and any name from a private CA is enough.
     pub fn admits_any_name(&self) -> bool {
-        self.trust.admits_any_name
+        self.trust.public_clients != PublicClients::Verified
+    }
+
+    /// Whether the handshake fails for each client whose certificate is from a public CA.
+    pub fn refuses_public_clients(&self) -> bool {
+        self.trust.public_clients == PublicClients::Refused
     }
 
     /// The name of a trusted public CA, if nothing else is trusted.
@@ -386,7 +390,7 @@ fn trust(
         anchors,
         algorithms,
         profile: options.profile,
-        admits_any_name: admits_any_name(options),
+        public_clients: public_clients(options),
         transition: None,
     })
 }

@@ -26,7 +26,7 @@ use crate::error::{Error, ErrorKind};
 use crate::keys::Credentials;
 use crate::policy::identity::{IdentityFilter, are_specific, spiffe_domain};
 use crate::policy::profile::check_leaf;
-use crate::verify::path::{Trust, VerifiedIssuers};
+use crate::verify::path::{PublicClients, Trust, VerifiedIssuers};
 use crate::x509::certificate::{Certificate, Name, Presented, listed};
 use crate::x509::purpose::Purpose;
 
@@ -220,8 +220,19 @@ fn client_auth(options: &Options) -> ClientAuth {
     }
 }
 
+/// Decides what becomes of a client whose certificate is from a public CA.
+pub(crate) fn public_clients(options: &Options) -> PublicClients {
+    // Only a listener that admits anonymous clients loses nothing by admitting these as well.
+    let is_open = client_auth(options) == ClientAuth::Optional;
+    match admits_any_name(options) {
+        false => PublicClients::Verified,
+        true if is_open && options.checks_public_names => PublicClients::Unauthenticated,
+        true => PublicClients::Refused,
+    }
+}
+
 /// Whether clients are asked for a certificate, and any name in it is enough.
-pub(crate) fn admits_any_name(options: &Options) -> bool {
+fn admits_any_name(options: &Options) -> bool {
     let binds_names = are_specific(options.node_identities.iter().map(|(_, pattern)| pattern));
     let is_own_domain = options.profile == Profile::Spiffe && grants(options).next().is_none();
     client_auth(options) != ClientAuth::None

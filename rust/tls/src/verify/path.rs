@@ -29,11 +29,20 @@ pub(crate) struct Trust {
     pub(crate) crls: Crls,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
     pub(crate) profile: Profile,
-    /// Whether clients are asked for a certificate, and any name in it is enough. Public CAs then
-    /// admit none.
-    pub(crate) admits_any_name: bool,
+    pub(crate) public_clients: PublicClients,
     /// A further condition, if a failed reload has added CRLs that admit more peers.
     pub(crate) transition: Option<Box<Transition>>,
+}
+
+/// What becomes of a client whose certificate is from a public CA, which issues to anybody.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PublicClients {
+    /// It is verified like any other, because its name must be granted.
+    Verified,
+    /// It is refused, because any name would be enough.
+    Refused,
+    /// It is admitted like a client without a certificate, and the application checks its names.
+    Unauthenticated,
 }
 
 /// The two settings of which one must accept a peer, until a reload succeeds.
@@ -62,6 +71,8 @@ pub(crate) struct VerifiedIssuers {
     /// The trusted CA at the end of the certification path; `None` for a pinned leaf that has no
     /// trusted issuer.
     ca: Option<Arc<Ca>>,
+    /// Whether the peer is a client that stays [unauthenticated](PublicClients::Unauthenticated).
+    pub(crate) is_public: bool,
 }
 
 impl VerifiedIssuers {
@@ -69,7 +80,11 @@ impl VerifiedIssuers {
     fn of(mut path: Vec<&Arc<Ca>>) -> Self {
         let ca = path.pop().cloned();
         let intermediates = path.iter().map(|one| one.der.clone()).collect();
-        Self { intermediates, ca }
+        Self {
+            intermediates,
+            ca,
+            is_public: false,
+        }
     }
 
     /// Fails if a CRL revokes any certificate on the path, including the final CA.
@@ -240,6 +255,7 @@ impl Trust {
         let issuers = VerifiedIssuers {
             intermediates,
             ca: Some(ca.clone()),
+            is_public: self.stays_unauthenticated(&certificates[1..], presented),
         };
         issuers.check(&presented.leaf, &self.crls)?;
         Ok(issuers)
@@ -252,13 +268,23 @@ impl Trust {
         intermediates: &[Certificate],
         presented: &Presented<'_>,
     ) -> Result<(), Error> {
-        if self.admits_any_name && presented.purpose == Purpose::Client {
+        if self.public_clients == PublicClients::Refused && presented.purpose == Purpose::Client {
             let mut cas = [ca].into_iter().chain(intermediates);
             if let Some(public) = cas.find(|one| self.anchors.public.contains(one)) {
                 return Err(public_client(public));
             }
         }
         check_ca(self.profile, ca, intermediates, presented)
+    }
+
+    /// Whether a path through `cas` admits its client without authenticating it. The system's store
+    /// counts as public, because the user has not chosen its CAs.
+    fn stays_unauthenticated(&self, cas: &[&Certificate], presented: &Presented<'_>) -> bool {
+        let is_chosen =
+            |ca: &&Certificate| self.anchors.chosen_cas().any(|it| it.key() == ca.key());
+        self.public_clients == PublicClients::Unauthenticated
+            && presented.purpose == Purpose::Client
+            && (cas.iter().any(|ca| self.anchors.public.contains(ca)) || !cas.iter().any(is_chosen))
     }
 
     fn check_intermediate(&self, der: &CertificateDer<'_>) -> Result<Certificate, Error> {
@@ -285,7 +311,11 @@ impl Trust {
         self.check_anchor(&ca.certificate, &[], presented)?;
         leaf.check_validity(presented.now)?;
         coverage::check(&self.crls, &[leaf, &ca.certificate], presented.now)?;
-        let issuers = VerifiedIssuers::of(above);
+        let cas: Vec<_> = above.iter().map(|ca| &ca.certificate).collect();
+        let issuers = VerifiedIssuers {
+            is_public: self.stays_unauthenticated(&cas, presented),
+            ..VerifiedIssuers::of(above)
+        };
         issuers.check(leaf, &self.crls)?;
         Ok(issuers)
     }

@@ -98,6 +98,50 @@ fn only_patterns_with_a_fixed_part_grant_names() {
     }
 }
 
+/// Connects `client` to an application that checks the names from public CAs itself.
+fn checked(mut listener: Options, client: &Node) -> (Options, Pair) {
+    (listener.client_auth, listener.checks_public_names) = (ClientAuth::Optional, true);
+    let own = TrustSource::Source(listener.certificate_chain.clone().unwrap());
+    let dialer = Options {
+        trust: vec![own],
+        ..client.options()
+    };
+    let pair = Pair::established(&load(&dialer), &load(&listener));
+    (listener, pair)
+}
+
+#[test]
+fn a_client_whose_names_the_application_checks_is_not_authenticated() {
+    let (public, private) = (Public::new(), Ca::new("private"));
+    for (client, is_public) in [(public.issuing.issue(), true), (private.issue(), false)] {
+        let listener =
+            public.listener(&private.issue(), vec![public.root.trust(), private.trust()]);
+        let (listener, pair) = checked(listener, &client);
+        let session = pair.listener.filter.session().unwrap();
+        assert_eq!(pair.listener.filter.is_peer_authenticated(), !is_public);
+        assert_eq!(session.public_identity.is_some(), is_public);
+        assert_eq!(session.identity.is_none(), is_public);
+        assert_eq!(session.peer_certificates.is_empty(), is_public);
+        let required = Options {
+            client_auth: ClientAuth::Required,
+            ..listener
+        };
+        assert_eq!(admits(&required, &client), !is_public);
+    }
+}
+
+#[test]
+fn a_client_that_loses_its_pin_is_distrusted_although_a_public_ca_still_admits_it() {
+    let public = Public::new();
+    let client = public.issuing.issue();
+    let trust = vec![public.root.trust(), named(&client.leaf)];
+    let (mut listener, mut pair) =
+        checked(public.listener(&public.issuing.issue(), trust), &client);
+    assert!(pair.listener.filter.is_peer_authenticated());
+    listener.trust.pop();
+    assert!(pair.listener.filter.is_distrusted_by(&load(&listener)));
+}
+
 #[test]
 fn a_pin_admits_a_customer_of_a_public_ca() {
     let public = Public::new();
