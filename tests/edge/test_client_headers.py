@@ -1,5 +1,7 @@
 """The headers that describe a client: only the edge and its trusted proxies set them."""
 
+from dataclasses import replace
+
 import pytest
 
 from tests.support.edges import in_thread
@@ -15,6 +17,7 @@ NAMES = (
 )
 FORGED = dict.fromkeys(f"{NAMES} {NAMES.replace('-', '_')}".split(), "192.0.2.1")
 ORDINARY = {"x-request-id": "7", "caller-hint": "a", "x_tenant": "b"}
+DESCRIBED = {"x-forwarded-user": "ada", "x-forwarded-for": "192.0.2.7", "x-forwarded-level": "1"}
 
 
 async def received(upstream, sent, **settings):
@@ -60,12 +63,21 @@ async def test_a_programs_interceptor_sees_no_forged_header_and_may_set_one(upst
     assert found == {"x-identity": "1", "x-forwarded-for": "127.0.0.1"}
 
 
-@pytest.mark.parametrize("sent", [{}, FORGED])
+@pytest.mark.parametrize("sent", [{}, FORGED, FORGED | DESCRIBED])
 async def test_a_programs_own_authentication_may_describe_the_client(upstream, sent):
-    described = {"x-forwarded-user": "ada", "x-forwarded-for": "192.0.2.7"}
-
     async def authenticate(call, proceed):
-        call.metadata |= {name: value.encode() for name, value in described.items()}
+        described = {name: value.encode() for name, value in DESCRIBED.items()}
+        return await proceed(replace(call, metadata=call.metadata | described))
+
+    assert await received(upstream, sent, authentication=authenticate) == DESCRIBED
+
+
+async def test_a_programs_own_authentication_may_read_and_confirm_a_clients_header(upstream):
+    async def authenticate(call, proceed):
+        call.metadata["x-forwarded-user"] = call.metadata["x-identity"]
+        call.metadata["x-real-ip"] = bytes(call.metadata["x-real-ip"])
         return await proceed(call)
 
-    assert await received(upstream, sent, authentication=authenticate) == described
+    sent = {"x-identity": "ada", "x-forwarded-user": "ada", "x-real-ip": "192.0.2.7"}
+    found = await received(upstream, sent, authentication=authenticate)
+    assert found == {"x-forwarded-user": "ada", "x-real-ip": "192.0.2.7"}

@@ -21,7 +21,7 @@ from ztransport.edge._access.interceptor import Access
 from ztransport.edge._calls import Call, Interceptor, Proceed, chained
 from ztransport.edge._misconfiguration import MisconfigurationLog
 from ztransport.edge.authentication import Authentication
-from ztransport.edge.authentication._client_headers import drop_claims
+from ztransport.edge.authentication._client_headers import drop_claims, mark_claims
 from ztransport.edge.authentication._outages import Monitored
 from ztransport.edge.zeebe import _replies
 from ztransport.grpc import Status
@@ -248,4 +248,5 @@ def _read_physical_tenant(call: Call) -> None:
 
 def _call(request: zt.Message | zt.Stream, payload: bytes, stream: zt.Stream | None) -> Call:
     method, peer, deadline = request.subject, request.peer, request.deadline
-    return Call(method, payload, request.metadata, peer, deadline, stream, request=request)
+    metadata = mark_claims(request.metadata)
+    return Call(method, payload, metadata, peer, deadline, stream, request=request)

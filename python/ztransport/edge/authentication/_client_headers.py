@@ -39,6 +39,31 @@ _ordinary: Final[set[str]] = set()
 """Names that have passed `_describes_client`. Most calls have only these, and need no matching."""
 
 
+class _Claim(bytes):
+    """The value that a client has sent in the identity header `name`.
+
+    An equal value that the edge's authentication writes is plain bytes, and so differs from it. The
+    mark is on the value, so that it survives a copy of the call or of its metadata.
+    """
+
+    name: str
+
+
+def mark_claims(metadata: dict[str, bytes]) -> dict[str, bytes]:
+    """Mark the client's identity headers in place. Authentication may still need to read them."""
+    if _ordinary.issuperset(metadata):
+        return metadata
+    if len(_ordinary) >= _ORDINARY_MAX:
+        _ordinary.clear()
+    for name in metadata.keys() - _ordinary:
+        if _describes_client(name):
+            metadata[name] = claim = _Claim(metadata[name])
+            claim.name = name
+        elif len(name) <= _NAME_LENGTH_MAX:
+            _ordinary.add(name)
+    return metadata
+
+
 def drop_claims(call: Call) -> None:
     """Remove the client's identity headers. ``x-forwarded-for`` gets the address that is known.
 
@@ -46,16 +71,11 @@ def drop_claims(call: Call) -> None:
     """
     if _ordinary.issuperset(call.metadata):
         return
-    if len(_ordinary) >= _ORDINARY_MAX:
-        _ordinary.clear()
-    sent = call.metadata if call.request is None else call.request.metadata
-    for name in [name for name in call.metadata if name not in _ordinary]:
-        if not _describes_client(name):
-            if len(name) <= _NAME_LENGTH_MAX:
-                _ordinary.add(name)
-        elif sent.get(name) != call.metadata[name]:
+    for name in call.metadata.keys() - _ordinary:
+        value = call.metadata[name]
+        if not isinstance(value, _Claim) or value.name != name:
             continue
-        elif name == FORWARDED_FOR:
+        if name == FORWARDED_FOR:
             set_forwarded_for(call)
         elif not (call._is_from_proxy and name in _FROM_PROXY):
             del call.metadata[name]
