@@ -91,7 +91,9 @@ async def running_call(server, peer):
         released.set()
 
 
-async def test_a_removed_peer_finishes_its_running_call_and_is_then_disconnected(authority):
+async def test_a_removed_peer_finishes_its_running_call_and_is_then_disconnected(authority, caplog):
+    caplog.set_level("INFO", "ztransport.connections")
+
     async def check(protocol, remover):
         async with sides(authority) as both:
             server, client = both
@@ -105,9 +107,12 @@ async def test_a_removed_peer_finishes_its_running_call_and_is_then_disconnected
             assert both[remover].closed() == {"trust_removed": 1}
 
     await together(check, ["zt/1", "grpc", "zeebe"], [0, 1])
+    assert caplog.text.count("pin or CA was removed (trust_removed)") == 6
 
 
-async def test_a_removed_peers_stream_ends_although_reloads_go_on(authority):
+async def test_a_removed_peers_stream_ends_although_reloads_go_on(authority, caplog):
+    caplog.set_level("INFO", "ztransport.connections")
+
     async def watch(stream):
         await stream.send(b"open")
         await trio.sleep_forever()
@@ -124,6 +129,7 @@ async def test_a_removed_peers_stream_ends_although_reloads_go_on(authority):
         assert trio.current_time() - began >= DELAY_SECONDS
         with pytest.raises(zt.ShuttingDown):
             await anext(stream)
+        await until(lambda: "(trust_removed)" in caplog.text)
 
 
 async def test_changes_that_shut_nobody_out_end_no_connection(authority):

@@ -31,7 +31,8 @@ pub(crate) use handshakes::HandshakeBudget;
 pub(crate) use state::{Close, Graceful, Usage};
 use state::{Phase, ReadHalf, WriteHalf};
 
-use crate::error::{Failure, Refusal};
+use crate::close_reasons::TRUST_REMOVED;
+use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::{
     CONNECT_RETRY_NANOS, GRPC_OUTPUT_AGE_NANOS_MAX, GRPC_REQUEST_AGE_NANOS_MAX,
@@ -83,6 +84,20 @@ pub(crate) struct Ended {
     pub(crate) bytes_received: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) value: Value,
+}
+
+impl Ended {
+    /// Why the peer has lost this connection. If this side has removed its trust, that is the
+    /// cause, although the peer closes first or its calls time out.
+    pub(crate) fn cause(&self) -> Option<Failure> {
+        let failure = self.failure.as_ref();
+        if self.label != TRUST_REMOVED || failure.is_some_and(Failure::is_replacement) {
+            return failure.cloned();
+        }
+        let kind = failure.map_or(FailureKind::Closed, |failure| failure.kind().clone());
+        let text = "this side closed the connection, because the peer's pin or CA was removed";
+        Some(Failure::new(kind, format!("{text} ({TRUST_REMOVED})")))
+    }
 }
 
 /// Whether a connection stays open after its input has been delivered.

@@ -435,7 +435,7 @@ impl Peers {
         }
         if peer.current == Some(ended.connection) {
             peer.current = None;
-            return self.lost(connections, nodes, key, ended.failure.clone());
+            return self.lost(connections, nodes, key, ended.cause());
         }
         let race = peer.dial.as_mut().and_then(Dial::race_mut);
         let Some(race) = race else { return };
