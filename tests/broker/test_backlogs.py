@@ -16,8 +16,8 @@ from ztransport.topics import Topics
 FIVE = [b"%d" % number for number in range(5)]
 
 
-def reading(partition, process, name="billing", number=1):
-    return partition._subscribe(name, math.inf, None, process, Block(process, number, (1, number)))
+def reading(partition, process, name="billing"):
+    return partition._subscribe(name, math.inf, None, process, Block(process, 1, (1,)))
 
 
 def gauges(broker):
@@ -55,15 +55,14 @@ async def test_unsubscribing_spares_another_reader_of_the_same_process(order, ca
     assert caplog.messages == []
 
 
-def test_a_backlog_that_another_reader_unsubscribes_from_is_logged(caplog):
+def test_unsubscribing_removes_the_places_of_all_processes_of_the_name():
     partition = Topics().partition(b"jobs", {})
-    with reading(partition, b"old"), reading(partition, b"old", number=2):
+    with reading(partition, b"old"), reading(partition, b"older"):
         partition.append(FIVE)
     with reading(partition, b"new") as cleaner:
         partition.acknowledge(cleaner, 5)
         cleaner.is_closed = True
     assert (partition.absent_count, len(partition)) == (0, 0)
-    assert "misses 5 messages: another reader with its node_id has unsubscribed" in caplog.text
 
 
 def test_two_processes_that_keep_sharing_a_name_are_logged_once(caplog):
@@ -82,7 +81,7 @@ def test_short_overlaps_and_two_readers_of_one_process_are_no_shared_name(caplog
     partition = (topics := Topics()).partition(b"jobs", {})
     with (
         reading(partition, b"one"),
-        reading(partition, b"one", number=2),
+        reading(partition, b"one", "billing#second"),
         reading(partition, b"two", "shipping"),
         reading(topics.partition(b"other", {}), b"three"),
     ):
@@ -108,7 +107,7 @@ async def test_the_backlog_gauge_follows_the_slowest_connected_subscriber_and_no
 
 
 @pytest.mark.parametrize("grace", [math.inf, 0])
-async def test_what_a_slow_subscriber_lacks_at_exit_is_logged_as_lost(grace, caplog):
+async def test_what_a_slow_subscriber_lacks_at_exit_is_logged(grace, caplog):
     async with (
         roles.served(subscriber_grace=grace, drain_timeout=0) as (broker, peer),
         subscribe(peer, "jobs") as jobs,
@@ -121,4 +120,4 @@ async def test_what_a_slow_subscriber_lacks_at_exit_is_logged_as_lost(grace, cap
         await roles.take(jobs, 1)
         jobs.acknowledge()
         await peer.request("epoch", b"")
-    assert caplog.messages == ["3 undelivered messages are lost"]
+    assert caplog.messages == ["3 messages were sent, but are unacknowledged"]

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.names import named_stream
 from tests.support.waiting import until
 from ztransport._core.stream import Batches
 from ztransport.broker import OFFSET, open_broker
@@ -34,7 +35,7 @@ async def test_every_subscriber_gets_every_message() -> None:
     async with (
         roles.served() as (_, peer),
         peer.open_stream("subscribe", b"jobs") as first,
-        peer.open_stream("subscribe", b"jobs") as second,
+        named_stream(peer, b"jobs", "second") as second,
         peer.open_stream("subscribe", b"other") as other,
     ):
         for stream in (first, second, other):
@@ -53,8 +54,8 @@ async def test_lone_messages_and_bursts_arrive_in_order_while_other_subscribers_
     published: list[bytes] = []
     async with (
         roles.served() as (_, peer),
-        peer.open_stream("subscribe", b"jobs") as stalled,
-        peer.open_stream("subscribe", b"jobs") as leaving,
+        named_stream(peer, b"jobs", "stalled") as stalled,
+        named_stream(peer, b"jobs", "leaving") as leaving,
         peer.open_stream("subscribe", b"jobs") as reading,
     ):
         for stream in (stalled, leaving, reading):
@@ -89,7 +90,7 @@ async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() 
     async with roles.served(topics) as (_, peer):
         async with (
             peer.open_stream("subscribe", b"jobs") as fast,
-            peer.open_stream("subscribe", b"jobs") as slow,
+            named_stream(peer, b"jobs", "slow") as slow,
         ):
             for stream in (fast, slow):
                 await roles.offset_of(stream)
@@ -357,7 +358,7 @@ def test_subscribers_that_stall_at_different_messages_are_cut_off_at_the_same_ti
     async def main() -> None:
         async with roles.served(Topics(queue_messages_max=5)) as (broker, peer):
             partition = broker.topics.partition(b"jobs", {})
-            streams = [await peer.open_stream("subscribe", b"jobs") for _ in range(3)]
+            streams = [await named_stream(peer, b"jobs", name) for name in "abc"]
             await until(lambda: partition.subscribers_count == 3)
             partition.append([b"m"] * 5)
             for count, stream in enumerate(streams, 2):
@@ -432,14 +433,14 @@ async def test_subscribers_beyond_subscriptions_max_are_refused_until_one_leaves
         peer.open_stream("subscribe", b"jobs") as first,
     ):
         await roles.offset_of(first)
-        async with peer.open_stream("subscribe", b"jobs") as second:
+        async with named_stream(peer, b"jobs", "second") as second:
             await roles.offset_of(second)
-            async with peer.open_stream("subscribe", b"jobs") as third:
+            async with named_stream(peer, b"jobs", "third") as third:
                 with pytest.raises(zt.Overloaded, match="2 subscribers"):
                     await roles.offset_of(third)
             second.finish()
             await roles.drained(second)
-        async with peer.open_stream("subscribe", b"jobs") as third:
+        async with named_stream(peer, b"jobs", "third") as third:
             assert await roles.offset_of(third) == 0
 
 
@@ -487,3 +488,28 @@ def test_a_broker_under_asyncio_is_refused_before_it_serves():
     opening = open_broker(None, cluster="c", node_id="b", tls=None)
     with pytest.raises(zt.NotSupported, match="need Trio"):
         asyncio.run(opening.__aenter__())
+
+
+@pytest.mark.parametrize("topic", ["orders.*", "*.eu", "orders.>", "a/+/b", "a/#", "cache:*", "*"])
+async def test_a_wildcard_is_refused_for_publishers_subscribers_and_declarations(topic) -> None:
+    async with roles.served() as (_, peer):
+        with pytest.raises(zt.Rejected, match="no wildcards"):
+            await peer.request("publish", b"", metadata={"topic": topic.encode()})
+        with pytest.raises(zt.Rejected, match="no wildcards"):
+            await anext(await peer.open_stream("subscribe", topic.encode()))
+    with pytest.raises(zt.ConfigurationError, match="no wildcards"):
+        Topics(subscribers={topic: ["billing"]})
+
+
+@pytest.mark.parametrize("topic", [b"c++", b"tags.c#", b"a*b", b"a->b", b"#general"])
+def test_a_name_may_contain_the_characters_of_wildcards(topic) -> None:
+    assert Topics().partition(topic, {}).append([b""]) == 1
+
+
+@pytest.mark.parametrize("metadata", [{"partition": b"0"}, {"key": b"tea"}])
+async def test_a_stream_must_select_one_of_several_partitions(metadata) -> None:
+    async with roles.served(Topics(partitions=2)) as (_, peer):
+        with pytest.raises(zt.Rejected, match="only one of the topic's 2 partitions"):
+            await anext(await peer.open_stream("subscribe", b"jobs"))
+        stream = await peer.open_stream("subscribe", b"jobs", metadata=metadata)
+        assert await roles.offset_of(stream) == 0

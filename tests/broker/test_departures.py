@@ -32,7 +32,7 @@ async def serving(departures, count):
 
 async def test_open_streams_are_not_examined(monkeypatch):
     departures, examined = module.Departures(), []
-    monkeypatch.setattr(module, "_is_over", examined.append)
+    monkeypatch.setattr(departures, "_is_over", examined.append)
     async with serving(departures, 100) as (streams, served, _):
         await departures.wait()
         assert examined == []

@@ -1,6 +1,6 @@
 """A subscriber without `on_gap` gets one error for dropped messages, and none for anything else."""
 
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
@@ -87,17 +87,33 @@ async def test_the_jump_of_a_removed_topics_offsets_is_no_loss(missed):
     assert (text or "0 ").startswith(f"{missed} ")
 
 
-@pytest.mark.parametrize(("name", "is_raised"), [("client", False), ("another pod", True)])
-async def test_a_stored_position_raises_unless_its_name_has_read_on(name, is_raised):
-    async with served() as (broker, peer), roles.client(broker.node.address, name) as successor:
-        async with subscribe(peer, "jobs") as jobs:
-            for _ in range(2):
-                await publish(peer, "jobs", b"")
-            first, _ = await roles.take(jobs, 2)
+@pytest.mark.parametrize(
+    ("name", "is_old_running", "is_raised"),
+    [("client", False, True), ("client", True, False), ("another pod", True, True)],
+)
+async def test_a_stored_position_before_the_oldest_message_raises_once_except_in_a_deploy(
+    name, is_old_running, is_raised
+):
+    async with (
+        served() as (broker, peer),
+        roles.client(broker.node.address, name) as successor,
+        AsyncExitStack() as old,
+    ):
+        jobs = await old.enter_async_context(subscribe(peer, "jobs"))
+        positions = []
+        for _ in range(2):
+            await publish(peer, "jobs", b"")
+            positions.append((await anext(jobs)).position)
             jobs.acknowledge()
         await until(lambda: not any(map(len, broker.topics)))
-        assert bool(await run(broker, successor, position=first.position)) == is_raised
-        assert await run(broker, successor, position=first.position) is None
+        if not is_old_running:
+            await old.aclose()
+            await until(lambda: not any(queue.subscribers_count for queue in broker.topics))
+        for is_expected in (is_raised, False, False):
+            async with AsyncExitStack() as new:
+                if is_expected:
+                    new.enter_context(pytest.raises(zt.Rejected, match="1 messages"))
+                await new.enter_async_context(subscribe(successor, "jobs", position=positions[0]))
 
 
 @any_partitions

@@ -11,6 +11,7 @@ import trio.testing
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.names import named_stream
 from tests.support.servers import PLAINTEXT, running_server
 from tests.support.waiting import until
 from ztransport._broker.wire import Block
@@ -57,6 +58,7 @@ def test_no_limit_takes_a_place_before_it_expires(limit, clock, caplog, monkeypa
 
     if limit == "memory":
         monkeypatch.setattr("ztransport.topics._memory.queues_limit", lambda: 200)
+        monkeypatch.setattr("ztransport.topics._memory.PARTITION_BYTES", 0)
     topics = held(clock, queue_messages_max=3 if limit == "queue" else 9, topics_max=1)
     visit(topics, "billing")
     assert flows(topics, 3)
@@ -111,6 +113,32 @@ def test_a_return_in_time_or_an_expiry_that_held_up_nobody_leaves_the_next_hold(
     assert flows(topics)
     visit(topics, "second")
     assert not flows(topics)
+
+
+@pytest.mark.parametrize(
+    ("acknowledged", "expires_at"), [(3, 14 + 20), (2, 14 + 10), (0, 20)], ids=str
+)
+def test_a_subscriber_gets_a_new_hold_only_after_it_has_caught_up(acknowledged, expires_at, clock):
+    queue = (topics := held(clock)).partition(b"orders", {})
+    visit(topics, "dashboard")
+    assert not flows(topics)
+    clock.now = 10
+    with queue.subscribe("dashboard") as dashboard:
+        queue.acknowledge(dashboard, acknowledged)
+        clock.now = 14
+    for clock.now, is_flowing in ((expires_at - 0.1, False), (expires_at, True)):
+        assert flows(topics) == is_flowing
+
+
+def test_a_sampler_costs_publishers_one_hold_in_all(clock):
+    queue = (topics := held(clock, queue_messages_max=100)).partition(b"orders", {})
+    refused = []
+    for clock.now in range(0, 100, 5):
+        with queue.subscribe("dashboard") as dashboard:
+            queue.acknowledge(dashboard, min(queue.end, dashboard.offset + 1))
+        if not flows(topics, 200):
+            refused.append(clock.now)
+    assert refused == [0, 5, 10, 15]
 
 
 def test_a_declared_name_holds_without_limit_only_where_it_has_read(clock):
@@ -178,7 +206,7 @@ async def test_a_publisher_waits_until_the_subscriber_has_returned(caplog):
 async def test_a_subscriber_that_a_full_partition_refuses_may_retry():
     async with roles.served(Topics(subscriptions_max=1)) as (_, peer), subscribe(peer, "orders"):
         with pytest.raises(zt.Overloaded) as caught:
-            await anext(await peer.open_stream("subscribe", b"orders"))
+            await anext(await named_stream(peer, b"orders", "second"))
     assert caught.value.retry_safe
 
 
@@ -192,7 +220,7 @@ async def test_a_hold_must_be_a_time(seconds):
 @pytest.mark.parametrize("is_direct", [True, False])
 async def test_a_drain_waits_for_an_absent_subscriber_and_admits_it(is_direct):
     async with (
-        roles.broker(topics := Topics(partitions=2, subscribers=BILLING)) as broker,
+        roles.broker(Topics(partitions=2, subscribers=BILLING)) as broker,
         roles.gateway(broker.node.address, partitions=2) as gateway,
         roles.client((broker if is_direct else gateway).node.address, "billing") as peer,
     ):
@@ -205,7 +233,7 @@ async def test_a_drain_waits_for_an_absent_subscriber_and_admits_it(is_direct):
             async with subscribe(peer, "orders") as orders:
                 assert (await anext(orders)).payload == b"tea"
                 orders.acknowledge()
-    assert topics._abandoned() == []
+    assert broker._leftovers.subscribers() == ([], [])
 
 
 @pytest.mark.parametrize(
@@ -219,7 +247,8 @@ def test_a_drain_waits_only_until_a_place_expires(absent, waited, abandoned):
             await trio.sleep(absent)
             began = trio.current_time()
             await broker.drain(5)
-            assert (trio.current_time() - began, topics._abandoned()) == (waited, abandoned)
+            lost, _ = broker._leftovers.subscribers()
+            assert (trio.current_time() - began, lost) == (waited, abandoned)
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.001))
 
@@ -243,5 +272,6 @@ async def test_the_command_fails_if_it_loses_a_subscribers_messages(subscriber, 
         process.send_signal(signal.SIGTERM)
         assert await process.wait() == code
         log = b"".join([part async for part in process.stderr])
-    assert (b"confirmed messages are lost for 'billing'" in log) == bool(code)
+    state = b"are lost for" if subscriber == "absent" else b"were sent, but are unacknowledged by"
+    assert (b"confirmed messages %s 'billing'" % state in log) == bool(code)
     assert b"Traceback" not in log

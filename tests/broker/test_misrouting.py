@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+import trio.lowlevel
 
 import ztransport as zt
 from tests.support import roles
@@ -65,7 +66,10 @@ async def test_a_broker_with_other_partitions_refuses_only_its_own():
 async def test_a_publish_that_overtakes_its_gateways_layout_is_refused(
     has_inner_gateway, monkeypatch
 ):
-    monkeypatch.setattr("ztransport._broker.layouts._announce", lambda *_: trio.sleep(0))
+    async def never(*_):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr("ztransport._broker.layouts._announce", never)
     async with (
         roles.broker(Topics(partitions=4)) as broker,
         roles.gateway(broker.node.address, partitions=4) as inner,

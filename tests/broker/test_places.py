@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.names import named_stream
 from tests.support.servers import PLAINTEXT, running_server
 from tests.support.waiting import until
 from ztransport.broker import OFFSET
@@ -164,17 +165,31 @@ def test_a_subscriber_misses_messages_only_if_the_queue_was_full(steps):
         assert partition.begin <= min(expected.values(), default=partition.end)
 
 
-def test_subscribers_with_the_same_name_resume_at_the_lowest_of_their_offsets():
-    partition = Partition(9, 99, 9)
-    partition.append(FIVE)
-    with partition.subscribe("same") as first, partition.subscribe("same") as second:
-        partition.acknowledge(first, 1)
-        partition.acknowledge(second, 4)
-    with partition.subscribe("same") as first:
-        assert first.offset == 1
-        partition.acknowledge(first, 5)
-        with partition.subscribe("same") as second:
-            assert second.offset == 1
+@pytest.mark.parametrize("is_direct", [True, False])
+async def test_a_second_stream_needs_a_name_and_then_has_its_own_place(is_direct):
+    async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
+        (partition := broker.topics.partition(b"jobs", {})).append(FIVE)
+        async with roles.client((broker if is_direct else gateway).node.address) as peer:
+            first, _ = await subscribed(peer)
+            with pytest.raises(zt.Rejected, match=r"'client' already reads .* give each .* a name"):
+                await subscribed(peer)
+            mailer = await named_stream(peer, b"jobs", "mailer")
+            await roles.take(mailer, 3)
+            mailer.acknowledge(3)
+            await until(lambda: partition._places.highest("client#mailer").offset == 2)
+            first.close()
+        await until(lambda: not partition.subscribers_count)
+        assert partition._places.awaited() == {"client": 0, "client#mailer": 2}
+
+
+async def test_a_stream_that_unsubscribes_frees_its_name_at_once():
+    async with roles.served() as (broker, direct), roles.gateway(broker.node.address) as gateway:
+        async with roles.client(gateway.node.address, "far") as far:
+            for peer in [direct, far] * 10:
+                stream, offset = await subscribed(peer)
+                stream.finish()
+                assert offset == 0
+        await until(lambda: not any(queue.subscribers_count for queue in broker.topics))
 
 
 async def test_a_brokers_epoch_id_changes_only_when_its_message_offsets_restart_from_zero():

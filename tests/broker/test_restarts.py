@@ -90,6 +90,7 @@ async def test_a_subscriber_fails_over_within_a_group_until_that_is_closed(parti
 @pytest.mark.parametrize("limit", ["queue", "memory", "topics", "subscriptions"])
 def test_after_a_gateways_stop_no_limit_takes_a_place_for_five_seconds(limit, monkeypatch):
     monkeypatch.setattr("ztransport.topics._memory.queues_limit", lambda: 1_000)
+    monkeypatch.setattr("ztransport.topics._memory.PARTITION_BYTES", 0)
     topics = Topics(queue_messages_max=6, topics_max=1, subscriptions_max=2)
 
     def press(partition):

@@ -142,16 +142,14 @@ async def test_a_replaced_connection_leaves_no_stale_place(is_direct):
         assert (partition.absent_count, len(partition)) == (1, 0)
 
 
-@pytest.mark.parametrize("is_on_one_connection", [True, False])
-def test_a_second_reader_with_the_same_name_keeps_its_place(is_on_one_connection):
+def test_a_replaced_stream_that_goes_on_acknowledging_keeps_its_place():
     partition = Partition(9, 99, 9)
     partition.append(FIVE)
     with (
-        partition._subscribe("same", float("inf"), None, True) as first,
-        partition._subscribe("same", float("inf"), None, is_on_one_connection),
+        partition._subscribe("same", float("inf"), None, "one connection") as first,
+        partition._subscribe("same", float("inf"), None, "another"),
     ):
-        if not is_on_one_connection:
-            partition.acknowledge(first, 1)
+        partition.acknowledge(first, 1)
     assert partition.absent_count == 2
 
 

@@ -17,11 +17,12 @@ class Departures:
     """The streams of one subscriber whose handlers still run.
 
     A handler needs several iterations of the event loop to notice that its stream has ended. A new
-    subscription in that time would be taken for a second reader: it would not take over the place,
-    and later ones would resume there, before messages that were acknowledged since.
+    subscription in that time would be taken for a second reader with the same name, and refused.
+    With ``ends_at_finish``, a handler also leaves its block as soon as its peer has finished.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, ends_at_finish: bool = False) -> None:
+        self._ends_at_finish = ends_at_finish
         self._streams: dict[int, zt.Stream] = {}
         self._ending: set[int] = set()
         """The keys of the streams that have failed or whose peer has finished. They add these."""
@@ -45,11 +46,10 @@ class Departures:
 
     def _has_departing(self) -> bool:
         self._ending -= {key for key in self._ending if key not in self._streams}
-        return any(_is_over(self._streams[key]) for key in self._ending)
+        return any(self._is_over(self._streams[key]) for key in self._ending)
 
-
-def _is_over(stream: zt.Stream) -> bool:
-    if not stream._is_closed:
-        return False
-    # After both sides have finished, the subscriber may take any time to read the rest.
-    return stream._is_broken_off or stream.acknowledged_count == stream.sent_count
+    def _is_over(self, stream: zt.Stream) -> bool:
+        if self._ends_at_finish or stream._is_broken_off:
+            return True
+        # After both sides have finished, the subscriber may take any time to read the rest.
+        return stream._is_closed and stream.acknowledged_count == stream.sent_count

@@ -37,9 +37,14 @@ class Gap:
         self._is_unaware = position is None and wire.AGE_KEY not in metadata
         """Whether nothing but an error can show the gap to the subscriber."""
         self._raises = self._is_unaware or wire.RAISES in words
+        self._is_declared = name in partition._declaration.names
         self.count = self._start = 0
-        # A stored position may be behind what another process of the name has processed since.
-        if position is not None and (wire.RESUMES in words or not partition._places.knows(name)):
+        places = partition._places
+        self._has_raised = any(place._raised_at == place.offset for place in places.of(name))
+        """Whether the last start has raised, and got no message whose position it could store."""
+        # In a rolling deploy, the old process has read on since the new one loaded its position.
+        is_excused = self._has_raised or places.has_other_process(name, wire.block_of(metadata))
+        if position is not None and (wire.RESUMES in words or not is_excused):
             self._losses.note(*self._key, max(position, partition._origin), is_known=False)
 
     def measure(self, subscription: Subscription) -> None:
@@ -50,14 +55,16 @@ class Gap:
         )
         if not self.count:
             self._losses.forget(*self._key)
+            subscription._raised_at = self._start if self._has_raised else None
         elif self._is_unaware or not self._is_acknowledged:
             self._note_reported(subscription)
         if self.count and self._is_unaware:
             label, name = self._key
+            remedy = "raise --subscriber-hold" if self._is_declared else "declare it (--subscriber)"
             raise error_reply(
                 wire.DROPPED,
                 f"{self.count} messages of {label} were dropped while {name!r} was away: subscribe"
-                " again to continue, and declare it at the broker (--subscriber) to keep them",
+                f" again to continue, and {remedy} at the broker to keep them",
             )
 
     def until_reported(self, acknowledge: Acknowledge) -> Acknowledge:

@@ -74,7 +74,7 @@ class Reports:
             self._waited_for.add(name)
             _logger.warning(
                 "publishers wait for the absent subscriber %r of %s: start it. If it will not"
-                " return, subscribe with its node_id and call unsubscribe()%s",
+                " return, subscribe with its name and call unsubscribe()%s",
                 name,
                 partition,
                 ", and remove its declaration" if is_declared else "",
@@ -88,7 +88,7 @@ class Reports:
                 self._holders.add(name)
                 _logger.warning(
                     "the absent subscriber %r holds %d MiB: if it will not return, subscribe with"
-                    " its node_id and call unsubscribe(), or set subscriber_grace"
+                    " its name and call unsubscribe(), or set subscriber_grace"
                     " (--subscriber-grace)",
                     name,
                     math.ceil(size / (1 << 20)),
@@ -139,14 +139,16 @@ class Reports:
 
 def report_unseen(topic: bytes, names: Iterable[str]) -> None:
     """Warn of the declared subscribers that have not connected during the first minute."""
-    text = "the declared subscriber %r of %r has not connected: start it, or correct its node_id"
+    text = "the declared subscriber %r of %r has not connected: start it, or correct its name"
     for name in sorted(names):
         _logger.warning(text, name, topic.decode())
 
 
-def report_exit(undelivered: int, awaited: int) -> None:
+def report_exit(undelivered: int, unacknowledged: int, awaited: int) -> None:
     """Warn of the messages that end with a broker."""
     if undelivered:
         _logger.warning("%d undelivered messages are lost", undelivered)
+    if unacknowledged:
+        _logger.warning("%d messages were sent, but are unacknowledged", unacknowledged)
     if awaited:
         _logger.warning("%d messages that only absent subscribers lack are dropped", awaited)

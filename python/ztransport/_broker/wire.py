@@ -74,13 +74,12 @@ class Block(NamedTuple):
     """Readers are numbered from 1 as they begin."""
 
     open_numbers: tuple[int, ...] = ()
-    """The oldest readers of the process that are open on this topic, in ascending order."""
+    """The open readers of the process that may have this one's name, in ascending order."""
 
-    def overlaps(self, other: Block | None) -> bool:
-        """Whether one process had both calls open at once, which makes them different readers."""
-        if other is None or other.process != self.process or other.number == self.number:
-            return False
-        return other.number in self.open_numbers or self.number in other.open_numbers
+    def overlaps(self, other: Block) -> bool:
+        """Whether ``other`` is another reader of the same process, and still open."""
+        is_sibling = other.process == self.process and other.number != self.number
+        return is_sibling and other.number in self.open_numbers
 
     def encode(self) -> bytes:
         """Return the value for `BLOCK_KEY`."""

@@ -94,7 +94,8 @@ SUBSCRIBERS: Final = under(
 DECLARED: Final = _Declarations(
     "subscriber",
     Kind("TOPIC=NODE_ID", _declaration),
-    "Keep a topic's messages for this node id from the first one on, even before it connects.",
+    "Keep a topic's messages for this node id, or NODE_ID#NAME, from the first one on, even before"
+    " it connects.",
     many=True,
     field="subscribers",
     heading="Subscribers",
@@ -122,14 +123,19 @@ async def _broker(settings: Settings) -> None:
     ) as broker:
         broker.node.handle("echo", lambda message: message.payload)
         await serve(settings, broker.node)
-    topics._report_exit()
-    if names := topics._abandoned():
+    broker._leftovers.report()
+    lost, unacknowledged = broker._leftovers.subscribers()
+    states = {"are lost for": lost, "were sent, but are unacknowledged by": unacknowledged}
+    if faults := [f"{state} {_listed(names)}" for state, names in states.items() if names]:
         leave(
-            f"ztransport broker: confirmed messages are lost for {', '.join(map(repr, names[:5]))}"
-            f"{' and others' * (len(names) > 5)}: let subscribers catch up before a stop, or raise"
-            " --drain-timeout",
+            f"ztransport broker: confirmed messages {', and '.join(faults)}: let subscribers catch"
+            " up before a stop, or raise --drain-timeout",
             FAILED,
         )
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(map(repr, names[:5])) + " and others" * (len(names) > 5)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -11,6 +12,11 @@ import ztransport as zt
 
 _NAME_BYTES_MAX: Final = 255
 """The maximum length of a topic's name, and of a node id."""
+
+WILDCARD: Final = re.compile(r"(^|[./:])[*>#+]($|[./:])")
+"""Finds a part of a topic's name that is a wildcard in NATS, AMQP, MQTT or Redis."""
+
+NO_WILDCARDS: Final = "there are no wildcards, so {!r} is no topic: name each topic in full"
 
 
 class Declaration:
@@ -22,6 +28,11 @@ class Declaration:
         """The names that have never subscribed, until they are logged."""
         self.readers: defaultdict[int, set[str]] = defaultdict(set)
         """By partition, the names that have read it."""
+
+    def reads_only_others(self, name: str, number: int) -> bool:
+        """Whether a name has read other partitions, but not this one."""
+        has_read = any(name in names for names in self.readers.values())
+        return has_read and name not in self.readers[number]
 
 
 def checked(
@@ -36,6 +47,8 @@ def checked(
     declared = {}
     for topic, names in subscribers.items():
         key = _name(topic, "a topic with declared subscribers").encode()
+        if WILDCARD.search(topic):
+            raise zt.ConfigurationError(NO_WILDCARDS.format(topic))
         if node_ids := _node_ids(topic, names, subscriptions_max):
             declared[key] = Declaration(node_ids)
     if len(declared) > topics_max:

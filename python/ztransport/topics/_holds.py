@@ -8,6 +8,9 @@ These rules are pure: the caller supplies the clock.
    misspelt, or reads only other partitions, would otherwise stop the publishers for good.
 3. After publishers have waited in vain, no undeclared place holds them for a while. The holds of a
    rolling deploy's pods, which never return, would otherwise add up beyond any timeout.
+4. A subscriber for which publishers have waited gets a new hold only once it has caught up. Until
+   then it has the rest of the old hold, which pauses only for a visit that acknowledges something.
+   A subscriber that polls, or is in a crash loop, would otherwise stop the publishers for good.
 """
 
 from __future__ import annotations
@@ -30,6 +33,15 @@ class HoldTime(NamedTuple):
     clock: Callable[[], float] = float
 
 
+class _Return(NamedTuple):
+    """The state of a hold when its subscriber has returned."""
+
+    offset: int
+    caught_up_offset: int
+    deadline: float
+    time: float
+
+
 class Holds:
     """The holds of one partition's places."""
 
@@ -42,23 +54,41 @@ class Holds:
         self._deadlines: dict[Subscription, float] = {}
         self._waited_for: set[Subscription] = set()
         """The places on whose account a publisher was refused."""
+        self._returns: dict[str | None, _Return] = {}
+        """The connected subscribers whose last place has made publishers wait."""
         self._impatient_until = -math.inf
 
     def restart(self, time: HoldTime) -> None:
         """Begin all holds again, for a broker that takes the partition over."""
         self._time, self._impatient_until = time, -math.inf
         self._waited_for.clear()
+        self._returns.clear()
         self._deadlines = dict.fromkeys(self._places.absent, time.clock() + time.seconds)
 
     def begin(self, name: str | None) -> None:
         """Begin the holds of a name's new places."""
         for place in self._places.of(name):
-            self._deadlines.setdefault(place, self._time.clock() + self._time.seconds)
+            if place not in self._deadlines:
+                self._begin(place, self._returns.pop(name, None))
+        if not self._places.knows(name):
+            self._returns.pop(name, None)
+
+    def _begin(self, place: Subscription, last: _Return | None) -> None:
+        now = self._time.clock()
+        if last is None or place.offset >= last.caught_up_offset:
+            self._deadlines[place] = now + self._time.seconds
+        else:
+            paused = now - last.time if place.offset > last.offset else 0.0
+            self._deadlines[place] = last.deadline + paused
+            self._waited_for.add(place)
 
     def end(self, place: Subscription) -> None:
         """Forget a place that is removed."""
-        self._deadlines.pop(place, None)
-        self._waited_for.discard(place)
+        deadline = self._deadlines.pop(place, math.inf)
+        if place in self._waited_for:
+            self._waited_for.remove(place)
+            consumed, now = self._places.consumed, self._time.clock()
+            self._returns[place.name] = _Return(place.offset, consumed, deadline, now)
 
     def seconds_left(self, place: Subscription) -> float:
         """Return the time until a place expires; 0 if it has, or if it is superseded."""

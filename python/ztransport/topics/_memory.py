@@ -19,6 +19,9 @@ from ztransport._broker.reports import Throttle
 MESSAGE_OVERHEAD: Final = 64
 """The bytes that a message costs beyond its payload: object header, alignment and list slot."""
 
+PARTITION_BYTES: Final = 8 << 10
+"""The bytes that an empty partition costs."""
+
 _PADDING: Final = bytes(512)
 """Makes an object too large for Python's own allocator."""
 

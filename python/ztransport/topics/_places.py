@@ -2,42 +2,30 @@
 
 These rules are pure: they know offsets, but no messages, clock or event loop.
 
-A subscriber's *name* is its node id. It runs as one *process*, or as several during a deploy. Each
-`subscribe` call of a process is a *reader*, which a `Block` identifies. A subscription that ends
-without unsubscribing leaves a *place*: its committed offset, from which messages are retained.
+A subscriber has a *name*. It runs as one *process*, or as several during a deploy, and each process
+has one subscription at a time. A subscription that ends without unsubscribing leaves a *place*: its
+committed offset, from which messages are retained.
 
-1. A reader that reconnects resumes its own subscription, and affects no other.
-2. A new process inherits one place for each reader of its name's *leader*, the process with the
-   highest acknowledged offsets. The places of the other processes are *superseded*. They are
-   retained for a while, in case their process is a live replica that returns with its position.
-3. Readers have no durable names, so a new one may be resuming any place of its process. It starts
-   at the lowest offset and removes the highest, which leaves the lowest for the readers after it.
-4. After such a replay, the remaining places count as *passed over*. A reader starts at those only
-   if it finds no other place, so a reader that never returns causes only one replay.
-
-A stream that identifies no reader is *anonymous*, and may belong to any process of its name.
+1. A process resumes its own subscription.
+2. A new process starts at the highest offset of its name. The places below that are *superseded*.
+   They are retained for a while, in case their process is a live replica that returns.
+3. A stream without a `Block` is *anonymous*. Its process is unknown, so the next stream of its name
+   resumes it.
 """
 
 from __future__ import annotations
 
-import math
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from itertools import takewhile
 from operator import attrgetter
 from typing import Final
 
 from ztransport._broker.wire import Block
-from ztransport.topics._namesakes import Namesakes
 from ztransport.topics._subscription import Subscription
 
 SUPERSEDED_SWEEPS_MAX: Final = 10
 """The number of consecutive sweeps that a superseded place survives."""
-
-_INHERITED: Final = 0
-"""The reader number of a place that its process has inherited, and not claimed yet."""
-
-_NOBODY: Final = Namesakes()
 
 _OFFSET: Final[Callable[[Subscription], int]] = attrgetter("offset")
 
@@ -58,8 +46,8 @@ class Places:
         self._at_needed = 0
         """How many connected subscribers are at `needed`. It cannot advance before they do."""
         self._by_offset: list[Subscription] = []
-        self._by_name: dict[str | None, Namesakes] = {}
-        self._on_removed = on_removed
+        self._by_name: dict[str | None, list[Subscription]] = {}
+        self.on_removed = on_removed
 
     def oldest(self) -> int:
         """Return the oldest offset that must be kept."""
@@ -67,7 +55,7 @@ class Places:
 
     def of(self, name: str | None) -> list[Subscription]:
         """Return the places of a name."""
-        return self._named(name).places()
+        return [place for place in self._by_name.get(name, ()) if place in self.absent]
 
     def knows(self, name: str | None) -> bool:
         """Whether a name has a place or a connected subscription."""
@@ -82,25 +70,45 @@ class Places:
         namesakes = self.connected.intersection(self._namesakes(subscription.name))
         return any(one._connection != subscription._connection for one in namesakes)
 
+    def has_other_process(self, name: str | None, block: Block | None) -> bool:
+        """Whether a name is connected from another process than that of ``block``."""
+        namesakes = self.connected.intersection(self._namesakes(name))
+        return any(other._block and not _is_of_process(other, block) for other in namesakes)
+
+    def is_taken(self, name: str | None, connection: object, block: Block | None) -> bool:
+        """Whether the process of a new stream has another open subscription with this name."""
+        for other in self._namesakes(name):
+            if block is None or other._block is None:
+                if other in self.connected and other._connection == connection:
+                    return True
+            elif block.overlaps(other._block):
+                return True
+        return False
+
+    def highest(self, name: str | None) -> Subscription | None:
+        """Return the subscription or place of a name that has acknowledged the most."""
+        return max(self._namesakes(name), key=_OFFSET, default=None)
+
     def join(
         self, name: str | None, position: int | None, connection: object, block: Block | None
     ) -> Subscription:
         """Add a subscription. It starts at ``position``, which must be kept, if one is given."""
-        earlier = list(self._readers(name, block, block.number, block.number + 1)) if block else []
-        if earlier:
-            start = min(map(_OFFSET, earlier)) if position is None else position
-            has_resumed = all(one._has_resumed for one in earlier)
-        else:
-            start, has_resumed = self._claim(name, position, block)
-        # The name's anonymous streams on other connections are presumed dead.
-        for other in (*earlier, *self._named(name).anonymous_elsewhere(connection)):
-            if other in self.absent:
+        resumed = self._resumed(name, position, block)
+        start = min(map(_OFFSET, resumed), default=self.needed) if position is None else position
+        for other in self._namesakes(name):
+            is_continued = other._block is None or _is_of_process(other, block)
+            if other in self.connected:
+                if is_continued:
+                    other._replaced_at = max(other.offset, start)
+            elif other in resumed and (is_continued or block is None or not other._is_interrupted):
                 self.remove(other)
-            else:
-                other._replaced_at = max(other.offset, start)
-        joined = self._create(start, name, block, connection)
-        # An anonymous stream may have claimed the place that its own failed attempt has left.
-        joined._has_resumed = has_resumed and block is not None
+        joined = Subscription(start, name)
+        joined._block, joined._connection = block, connection
+        # A stream may resume the place that its own failed attempt has left.
+        attempts = (other._has_resumed for other in resumed if other._block == block)
+        joined._has_resumed = bool(resumed and block) and all(attempts)
+        if name is not None:
+            self._by_name.setdefault(name, []).append(joined)
         self.connected.add(joined)
         self._at_needed += start == self.needed
         if start < self.needed or not self._at_needed:
@@ -137,8 +145,9 @@ class Places:
     def leave(self, subscription: Subscription, *, may_return: bool = True) -> None:
         """End a subscription. It becomes a place unless it is closed, replaced or has no name."""
         self.connected.remove(subscription)
-        for place in self.unsubscribed_with(subscription):
-            self.remove(place)
+        if subscription.is_closed:
+            for place in set(self.of(subscription.name)) - self.reserved:
+                self.remove(place)
         is_over = subscription.is_closed or subscription._is_replaced
         if subscription.name is not None and may_return and not is_over:
             self._keep(subscription)
@@ -151,14 +160,6 @@ class Places:
         if not self._at_needed:
             self._advance()
 
-    def unsubscribed_with(self, subscription: Subscription) -> list[Subscription]:
-        """Return the places that end with a subscription: none, unless it unsubscribes."""
-        if not subscription.is_closed:
-            return []
-        block = subscription._block
-        places = (one for one in self.of(subscription.name) if one not in self.reserved)
-        return [one for one in places if block is None or not block.overlaps(one._block)]
-
     def connected_processes(self) -> set[tuple[str, bytes]]:
         """Return the name and the token of each process that is subscribed."""
         return {(one.name, one._block.process) for one in self.connected if one.name and one._block}
@@ -169,7 +170,7 @@ class Places:
         self.reserved.discard(place)
         self._unlist(place)
         self._forget(place)
-        self._on_removed(place)
+        self.on_removed(place)
 
     def furthest_behind(self) -> Iterator[Subscription]:
         """Return the places that alone keep the oldest message."""
@@ -178,8 +179,9 @@ class Places:
 
     def superseded(self, name: str | None) -> set[Subscription]:
         """Return the places of a name's departed processes that another process has overtaken."""
-        processes = sorted(self._processes(name).values(), key=self._rank)
-        return {place for own in processes[:-1] if self.connected.isdisjoint(own) for place in own}
+        identified = [namesake for namesake in self._namesakes(name) if namesake._block]
+        identified.sort(key=lambda namesake: (namesake.offset, namesake in self.connected))
+        return {place for place in identified[:-1] if place in self.absent}
 
     def awaited(self) -> dict[str | None, int]:
         """Return the earliest offset of each absent subscriber, without superseded places."""
@@ -197,119 +199,25 @@ class Places:
         shared = {place.name for place in self.absent if len(self._by_name[place.name]) > 1}
         return {place for name in shared for place in self.superseded(name)}
 
-    def _claim(
+    def _resumed(
         self, name: str | None, position: int | None, block: Block | None
-    ) -> tuple[int, bool]:
-        """Remove the place that a new reader resumes. Return its start, and whether it had one."""
-        if block is not None:
-            self._end_outlived(name, block)
-            self._inherit(name, position, block)
-        relatives = self._relatives(self.of(name), name, block)
-        places = _candidates(relatives, block)
-        if position is not None:
-            if places:
-                self.remove(_last_reached(places, position) or min(places, key=_OFFSET))
-            return position, bool(places)
-        if not places:  # No connected relative is below `needed`.
-            return min([self.needed, *map(_OFFSET, relatives)]), False
-        candidates = _candidates(self._relatives(self._named(name), name, block), block)
-        fewest = min(place._passed_over for place in places)
-        freshest = sorted((one for one in places if one._passed_over == fewest), key=_OFFSET)
-        self.remove(freshest[-1])
-        if freshest[0].offset < freshest[-1].offset:
-            for place in places:
-                place._passed_over += 1
-        # A connected candidate may be this reader's own stream, whose loss is not noticed yet.
-        return min(map(_OFFSET, (freshest[0], *self.connected.intersection(candidates)))), True
-
-    def _relatives(
-        self, some: Iterable[Subscription], name: str | None, block: Block | None
     ) -> list[Subscription]:
-        """Return those of a name's subscriptions that may belong to the process of ``block``."""
-        namesakes = [one for one in some if not one._is_replaced]
-        if block is None:
-            superseded = self.superseded(name) if namesakes else ()
-            return [one for one in namesakes if one not in superseded]
-        return [one for one in namesakes if (one._block or block).process == block.process]
-
-    def _readers(
-        self, name: str | None, block: Block, first: float = -math.inf, end: float = math.inf
-    ) -> Iterator[Subscription]:
-        """Return the subscriptions of the process of ``block`` whose numbers are in a range."""
-        readers = self._named(name).readers(block.process, first, end)
-        return (one for one in readers if not one._is_replaced)
-
-    def _end_outlived(self, name: str | None, block: Block) -> None:
-        """Turn the streams of a process's closed readers into places before their resets arrive."""
-        older = self._readers(name, block, end=max(block.open_numbers, default=0))
-        ended = (one for one in older if _number(one) not in block.open_numbers)
-        for one in self._named(name).oldest_first(self.connected.intersection(ended)):
-            self._copy(one)
-            one._replaced_at = math.inf
-
-    def _inherit(self, name: str | None, position: int | None, block: Block) -> None:
-        """Give a process its predecessor's places, until it has as many subscriptions."""
-        if any(_number(one) not in block.open_numbers for one in self._readers(name, block)):
-            return
-        processes = self._processes(name)
-        own = processes.pop(block.process, [])
-        if not (larger := [others for others in processes.values() if len(others) > len(own)]):
-            return
-        predecessor = sorted(self._predecessor(larger, position), key=_OFFSET)
-        for one in predecessor[: len(predecessor) - len(own)]:
-            place = one if self._is_vacant(one) else self._copy(one)
-            self._by_name[name].hand_over(place, Block(block.process, _INHERITED))
-
-    def _predecessor(
-        self, processes: list[list[Subscription]], position: int | None
-    ) -> list[Subscription]:
-        """Return the process that has left a place at a stored position, or else the leader."""
-        vacant = {one: own for own in processes for one in own if self._is_vacant(one)}
-        if position is not None and (reached := _last_reached(vacant, position)):
-            return vacant[reached]
-        return max(reversed(processes), key=self._rank)
-
-    def _rank(self, process: list[Subscription]) -> tuple[int, int, int, bool]:
-        """Order processes so that the highest can stand in for all readers of the others."""
-        read = (
-            one.offset for one in process if _number(one) != _INHERITED and not one._passed_over
-        )
-        replays = max(one._passed_over for one in process)
-        return len(process), min(read, default=-1), replays, not self.connected.isdisjoint(process)
-
-    def _is_vacant(self, subscription: Subscription) -> bool:
-        return subscription in self.absent and not subscription._is_interrupted
-
-    def _named(self, name: str | None) -> Namesakes:
-        return self._by_name.get(name, _NOBODY)
+        """Return the subscriptions and places that a new stream resumes."""
+        namesakes = sorted(self._namesakes(name), key=_OFFSET)
+        if own := [other for other in namesakes if _is_of_process(other, block)]:
+            return own[-1:]
+        if position is None:
+            return [other for other in namesakes if other._block is None] or namesakes[-1:]
+        places = [place for place in namesakes if place in self.absent]
+        reached = [place for place in places if place.offset <= position]
+        return reached[-1:] or places[:1] or namesakes[-1:]
 
     def _namesakes(self, name: str | None) -> list[Subscription]:
-        return [one for one in self._named(name) if not one._is_replaced]
-
-    def _processes(self, name: str | None) -> dict[bytes, list[Subscription]]:
-        processes: dict[bytes, list[Subscription]] = {}
-        for one in self._namesakes(name):
-            if one._block is not None:
-                processes.setdefault(one._block.process, []).append(one)
-        return processes
-
-    def _create(
-        self, offset: int, name: str | None, block: Block | None, connection: object = None
-    ) -> Subscription:
-        created = Subscription(offset, name)
-        created._block, created._connection = block, connection
-        if name is not None:
-            self._by_name.setdefault(name, Namesakes()).add(created)
-        return created
-
-    def _copy(self, original: Subscription) -> Subscription:
-        self._keep(place := self._create(original.offset, original.name, original._block))
-        place._passed_over = original._passed_over
-        return place
+        return [other for other in self._by_name.get(name, ()) if not other._is_replaced]
 
     def _keep(self, place: Subscription) -> None:
         self.absent[place] = 0
-        self._by_name[place.name].note_absent(place)
+        place._connection = None
         insort(self._by_offset, place, key=_OFFSET)
         if place._is_interrupted:
             self.reserved.add(place)
@@ -332,15 +240,6 @@ class Places:
         self._at_needed = offsets.count(self.needed)
 
 
-def _number(subscription: Subscription) -> int:
-    return _INHERITED if subscription._block is None else subscription._block.number
-
-
-def _candidates(relatives: list[Subscription], block: Block | None) -> list[Subscription]:
-    """Return the subscriptions that a new reader may be continuing."""
-    still_open = block.open_numbers if block else ()
-    return [one for one in relatives if _number(one) not in still_open]
-
-
-def _last_reached(places: Iterable[Subscription], position: int) -> Subscription | None:
-    return max((place for place in places if place.offset <= position), key=_OFFSET, default=None)
+def _is_of_process(subscription: Subscription, block: Block | None) -> bool:
+    other = subscription._block
+    return block is not None and other is not None and other.process == block.process

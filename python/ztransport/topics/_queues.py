@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from itertools import accumulate, filterfalse, islice
+from itertools import accumulate, filterfalse, islice, product
 from typing import Final, TypeVar
 
 import trio
@@ -20,7 +20,7 @@ from trio.lowlevel import ParkingLot
 
 import ztransport as zt
 from ztransport._broker import refusals, wire
-from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_exit, report_unseen
+from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_unseen
 from ztransport._broker.wire import Block
 from ztransport._errors import error_reply
 from ztransport._types import public
@@ -50,6 +50,8 @@ _REVIEW_BYTES_PER_PARTITION: Final = 8 << 10
 
 _COMPACTED_BYTES_MAX: Final = 16 << 20
 """Bounds the messages that one compaction copies, because it blocks the event loop."""
+
+MEMORY_FULL: Final = f"{refusals.QUEUE_FULL}, or give the broker more memory"
 
 _UNDECLARED: Final = _declarations.Declaration()
 
@@ -335,10 +337,20 @@ class Partition:
         With a ``name``, it resumes at the offset that was kept under that name. When the block
         ends, its own offset is kept for ``grace`` seconds, unless `Subscription.is_closed` was set.
 
-        Raises `Overloaded` if the partition has the maximum number of subscribers.
+        Raises `Overloaded` if the partition has the maximum number of subscribers, and `Rejected`
+        if one of them has this name.
         """
+        self._check_name_is_free(name, None, None)
         self._note_reader(name)
         return self._subscribe(name, grace, None, None)
+
+    def _check_name_is_free(self, name: str | None, peer: object, block: Block | None) -> None:
+        if self._places.is_taken(name, peer, block):
+            raise error_reply(
+                BAD_REQUEST,
+                f"{name!r} already reads {self._label}: give each subscriber a name, with"
+                f" subscribe(name=…) or the metadata {wire.SUBSCRIBER_KEY}=NODE_ID#NAME",
+            )
 
     @contextmanager
     def _subscribe(
@@ -351,7 +363,7 @@ class Partition:
     ) -> Iterator[Subscription]:
         """Like `subscribe`, but start as close to ``offset`` as possible, if one is given."""
         if self.subscribers_count >= self._subscriptions_max:
-            text = f"the partition has {self._subscriptions_max} subscribers"
+            text = f"the partition has {self._subscriptions_max} subscribers: subscriptions_max"
             raise zt.Overloaded(text).passed_on()
         position = None if offset is None else self._restore(offset)
         subscription = self._places.join(name, position, connection, block)
@@ -359,9 +371,6 @@ class Partition:
         try:
             yield subscription
         finally:
-            for place in self._places.unsubscribed_with(subscription):
-                if place.offset < self._places.consumed:  # Its reader would skip messages.
-                    self._release_place(place, "another reader with its node_id has unsubscribed")
             self._places.leave(subscription, may_return=grace > 0)
             if not self._places.knows(name):
                 self._holds.readers.discard(name or "")
@@ -582,8 +591,9 @@ class Topics:
     ) -> None:
         """Every partition keeps at most ``queue_messages_max`` and ``queue_bytes_max``.
 
-        ``subscribers`` declares node ids by topic, as in ``{"orders": ["billing"]}``. Each has a
-        place in every partition from the first message on, and counts as absent until it connects.
+        ``subscribers`` declares names by topic, as in ``{"orders": ["billing", "shop#mailer"]}``.
+        Each has a place in every partition from the first message on, and counts as absent until it
+        connects.
 
         Raises `ConfigurationError` for a number below 1, more than 4,096 partitions of a topic, or
         a declaration that is invalid or exceeds ``topics_max`` or ``subscriptions_max``.
@@ -625,10 +635,6 @@ class Topics:
         self._budget = Budget(_memory.queues_limit(), _memory.Headroom())
         self._review_at = 0
         """The budget's `traffic` at which the next review is due."""
-        self._drained: dict[Partition, set[Subscription]] = {}
-        """The subscriptions that a broker's shutdown has ended."""
-        self._awaited: dict[Partition, list[Subscription]] = {}
-        """The subscriptions and unexpired places for which that shutdown has waited."""
         self._stall_checks, self._trims = Throttle(0.5), Throttle(0.5)
         self._pauses = _memory.Pauses()
 
@@ -672,8 +678,11 @@ class Topics:
             insort(self._evictable, (topic.evictable_size, name))
         else:
             del self._topics[name]
+            self._budget.free += self.partitions * _memory.PARTITION_BYTES
             for partition in topic.partitions:
                 self._losses.shift(partition._label, -partition.end)
+                # This reference cycle would keep the memory until a full garbage collection.
+                partition._places.on_removed = id
             ends = (partition.end for partition in topic.partitions)
             self._forgotten_end = max(self._forgotten_end, *ends)
             times = (partition._consumed_at for partition in topic.partitions)
@@ -688,8 +697,8 @@ class Topics:
     def partition(self, topic: bytes, metadata: Mapping[str, bytes]) -> Partition:
         """Return the partition for a topic's name, in UTF-8, and metadata.
 
-        The topic is kept from then on. Raises `Rejected` for an invalid name or partition, and
-        `LimitExceeded` for a topic beyond ``topics_max``.
+        The topic is kept from then on. Raises `Rejected` for an invalid name or partition,
+        `LimitExceeded` for a topic beyond ``topics_max``, and `Overloaded` if memory is full.
         """
         number, name = self._place(topic, metadata)
         self._topics[name].users += 1
@@ -702,18 +711,32 @@ class Topics:
         """Return a partition's number and its topic's name, and make the topic if it is new."""
         number, name = self._number_of(metadata), bytes(topic)
         if name not in self._topics:
-            _check_name(name)
-            if len(self._topics) >= self._topics_max:
-                self._evict_topic(name)
-            numbers = range(self.partitions)
-            self._topics[name] = _Topic([self._new_partition(name, one) for one in numbers])
-            self._unused.discard(name)
+            self._create(name)
         if (partition := self._topics[name].partitions[number])._declared:
             partition._place_declared(self._grace)
         return number, name
 
+    def _create(self, name: bytes) -> None:
+        _check_name(name)
+        if len(self._topics) >= self._topics_max and not self._evict_topic("topics_max"):
+            unread = (other for other, topic in self._topics.items() if not topic.users)
+            self._reports.topic_refused(name, self._topics_max, unread)
+            text = f"the broker has {self._topics_max} topics: topics_max"
+            raise zt.LimitExceeded(text).passed_on()
+        budget, cost = self._budget, self.partitions * _memory.PARTITION_BYTES
+        if budget.until_measurement < 0:
+            self._measure()
+        while cost > budget.free and cost > self._find_memory(name, cost):
+            if not self._evict_topic("memory"):
+                raise zt.Overloaded(MEMORY_FULL).passed_on()
+        budget.free -= cost
+        budget.until_measurement -= cost
+        numbers = range(self.partitions)
+        self._topics[name] = _Topic([self._new_partition(name, number) for number in numbers])
+        self._unused.discard(name)
+
     def _new_partition(self, name: bytes, number: int) -> Partition:
-        label = f"partition {number} of {name.decode()!r}"
+        label = _label(name, number)
         tidy = partial(self._remove_if_unused, name)
         # Offset 0 shows a subscriber that arrives late that it has missed nothing.
         begin = 0 if name in self._unused else self._forgotten_end
@@ -752,8 +775,11 @@ class Topics:
         for name in list(self._topics):
             self._remove_if_unused(name)
 
-    def _evict_topic(self, wanted: bytes) -> None:
-        """Remove a topic kept only for disconnected subscribers, or raise `LimitExceeded`."""
+    def _evict_topic(self, limit: str) -> bool:
+        """Remove a topic kept only for disconnected subscribers; return whether there was one.
+
+        Raises `Overloaded` if there are such topics, but their subscribers hold them all.
+        """
         while self._evictable and self._topics[used := self._evictable[0][1]].is_needed():
             self._unlist(used)
         held: dict[Partition, Subscription] = {}
@@ -766,19 +792,18 @@ class Topics:
             for partition, place in held.items():
                 partition._note_wait(place)
             if held:
-                raise zt.Overloaded(f"{refusals.QUEUE_FULL}, or raise topics_max").passed_on()
-            unread = (name for name, topic in self._topics.items() if not topic.users)
-            self._reports.topic_refused(wanted, self._topics_max, unread)
-            text = f"the broker has {self._topics_max} topics: topics_max"
-            raise zt.LimitExceeded(text).passed_on()
+                text = f"{refusals.QUEUE_FULL}, or raise topics_max"
+                raise zt.Overloaded(MEMORY_FULL if limit == "memory" else text).passed_on()
+            return False
         topic.forget_history()
         self._remove_if_unused(name)
         for partition in topic.partitions:
-            partition.release_places("topics_max")
+            partition.release_places(limit)
+        return True
 
     def _find_memory(self, name: bytes, needed: int) -> int:
         """Return the bytes that a topic may add, after trying to make them ``needed`` or more."""
-        budget, topic = self._budget, self._topics[name]
+        budget, topic = self._budget, self._topics.get(name, _Topic([]))
         while (available := budget.available(topic.cost())) < needed:
             if budget.capacity < budget.limit:
                 self._compact()
@@ -878,30 +903,21 @@ class Topics:
         for reason, count in self._reports.losses.items():
             yield "broker_places_lost", (reason,), count
 
-    def _note_shutdown(self) -> None:
-        """Remember who is connected, before a shutdown makes every subscriber absent."""
-        for partition in self:
-            if connected := partition._places.connected:
-                self._drained[partition] = {one for one in connected if not one._is_replaced}
-            if self._hold.seconds:
-                absent = filter(partition._holds.seconds_left, partition._lagging())
-                self._awaited[partition] = [*self._drained.get(partition, ()), *absent]
-
-    def _abandoned(self) -> list[str]:
-        """Return the subscribers for which a shutdown has waited, and that still lack messages."""
-        awaited = self._awaited.items()
-        lacking = (one for queue, places in awaited for one in places if one.offset < queue.end)
-        return sorted({one.name or "" for one in lacking if not one.is_closed})
-
-    def _report_exit(self) -> None:
-        """Log the messages that are lost if nobody takes these topics over."""
-        undelivered = awaited = 0
-        for partition in {*self, *self._drained}:
-            offsets = (one.offset for one in self._drained.get(partition, ()))
-            consumed = min([partition._places.consumed, *offsets])
-            undelivered += partition.end - consumed
-            awaited += consumed - min([consumed, *partition._places.awaited().values()])
-        report_exit(undelivered, awaited)
+    def _lacking_declared(self) -> Iterator[tuple[Partition | None, str]]:
+        """Yield each declared name that lacks messages of a partition, or of a removed one."""
+        for topic, declaration in self._declared.items():
+            for number, name in product(range(self.partitions), declaration.names):
+                partition = (
+                    self._topics[topic].partitions[number] if topic in self._topics else None
+                )
+                is_consumed = partition is None or partition.is_consumed
+                if is_consumed and declaration.reads_only_others(name, number):
+                    continue  # The declared replicas of a service may share the partitions out.
+                end = 0 if partition is None else partition.end
+                place = None if partition is None else partition._places.highest(name)
+                dropped = self._losses.count(_label(topic, number), name, end, None, raises=False)
+                if dropped or (place is not None and place.offset < end):
+                    yield partition, name
 
     def __iter__(self) -> Iterator[Partition]:
         # Iterate over a copy, because topics may be added or removed while the caller awaits.
@@ -915,6 +931,10 @@ def _smallest(costs: Mapping[_Key, int], total_max: int) -> set[_Key]:
     return {key for key, total in zip(keys, totals, strict=True) if total <= total_max}
 
 
+def _label(topic: bytes, number: int) -> str:
+    return f"partition {number} of {topic.decode()!r}"
+
+
 def _check_name(topic: bytes) -> None:
     try:
         name = topic.decode()
@@ -922,3 +942,5 @@ def _check_name(topic: bytes) -> None:
         name = ""
     if len(topic) > TOPIC_BYTES_MAX or not name:
         raise error_reply(BAD_REQUEST, f"a topic must be 1 to {TOPIC_BYTES_MAX} bytes of UTF-8")
+    if _declarations.WILDCARD.search(name):
+        raise error_reply(BAD_REQUEST, _declarations.NO_WILDCARDS.format(name))

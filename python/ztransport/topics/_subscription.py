@@ -34,8 +34,8 @@ class Subscription:
     _raised_at: int | None = field(default=None, init=False, repr=False)
     """The offset at which its reader has raised an error for a gap."""
 
-    _passed_over: int = field(default=0, init=False, repr=False)
-    """How many replays have left this place unclaimed."""
+    _sent_until: int = field(default=0, init=False, repr=False)
+    """The offset up to which a stopping broker has sent it messages."""
 
     _is_interrupted: bool = field(default=False, init=False, repr=False)
     """Whether the gateway has ended the stream, so that the subscriber is probably alive."""
