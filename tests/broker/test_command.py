@@ -154,7 +154,7 @@ def test_a_node_or_role_may_be_named_gateway(table, config, caplog):
     options = {"config": [config(f'[{table}]\ngateway = "gw-*.example"')[1]]}
     given = Settings([*SUBSCRIBERS, *node_table("broker")], options).given
     assert (("gateway", "gw-*.example"),) in given.values()
-    assert "gateway has no effect as a setting" in caplog.text
+    assert caplog.messages == []
 
 
 @pytest.mark.parametrize(

@@ -276,15 +276,15 @@ class Settings:
         One that affects security is refused, and any other is logged.
         """
         for key, value in entries.items():
+            if key == "gateway" and kind is _values.PAIR:
+                continue  # Among identities, this is the usual name of a node or role.
             if (setting := self._resembled(key, value)) is None or _is_inline(file, table):
                 continue
             text = (
                 f"{file}: {key} has no effect as a setting below [{table}]: move it above the first"
                 f" table. If it is an entry of {table}, write {table} = {{ {key} = ... }} there"
             )
-            # Among identities, this is the usual name of a node or role, whatever its value.
-            is_entry = key == "gateway" and kind is _values.PAIR
-            if not (is_entry or _NOT_SECURITY.fullmatch(setting.name)):
+            if not _NOT_SECURITY.fullmatch(setting.name):
                 raise ConfigurationError(text)
             _logger.warning("%s", text)
 
