@@ -1,6 +1,7 @@
 """A block that ends with sending ends normally only if its messages are acknowledged."""
 
 import queue
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 
 import pytest
@@ -218,3 +219,115 @@ def test_a_blocking_upload_follows_the_same_rule(monkeypatch):
         node.handle_stream("hold", lambda stream: list(stream.batches(hold=True)))
         with pytest.raises(zt.Error, match=r"call finish\(\)"):
             blocking_upload(peer, "hold", finish=False)
+
+
+async def store_with_receipts(stream, stored):
+    async for row in stream:
+        await stream.send(b"receipt")
+        stored.append(row)
+
+
+@every_backend
+@PROTOCOLS
+@pytest.mark.parametrize("reader", ["waiting", "busy", "cancelled"])
+@pytest.mark.parametrize("rows", [ROWS, ROWS[:1]], ids=["many", "single"])
+async def test_a_finished_upload_waits_whoever_else_reads_it(backend, protocol, reader, rows):
+    async def store(stream):
+        await until(lambda: stream.is_peer_finished)
+        await stream.send(b"accepted")
+        await until(lambda: is_leaving)
+        await store_with_receipts(stream, stored)
+
+    async def show_progress():
+        async for message in stream:
+            shown.append(message)
+            if reader == "busy":
+                await backend.sleep_forever()
+
+    stored, shown, is_leaving = [], [], False
+    async with served(store, backend, protocol) as peer, backend.tasks() as tasks:
+        async with peer.open_stream(SUBJECT) as stream:
+            stop_showing = tasks.start(show_progress)
+            await stream.send_many(rows)
+            stream.finish()
+            await until(lambda: shown)
+            if reader == "cancelled":
+                stop_showing()
+                await backend.checkpoint()
+            is_leaving = True
+        assert stored == rows
+        stop_showing()
+
+
+@every_backend
+async def test_a_refusal_is_raised_although_another_task_has_read_it(backend):
+    async def refuse_late(stream):
+        await until(lambda: stream.is_peer_finished)
+        refuse(stream)
+
+    async def show_progress(stream):
+        with pytest.raises(zt.Rejected):
+            await anext(stream)
+        shown.append("refused")
+
+    async def upload_with_progress():
+        async with peer.open_stream(SUBJECT) as stream:
+            tasks.start(lambda: show_progress(stream))
+            await stream.send_many(ROWS)
+            stream.finish()
+            await until(lambda: shown)
+
+    shown = []
+    async with served(refuse_late, backend) as peer, backend.tasks() as tasks:
+        with pytest.raises(zt.Rejected):
+            await upload_with_progress()
+
+
+async def watch(stream):
+    await anext(stream)
+    await stream.send(b"event")
+    await trio.sleep_forever()
+
+
+@pytest.mark.parametrize("end", ["reply", "timeout", "wait", "reply before", "helper task"])
+async def test_a_finished_stream_whose_block_has_looked_for_the_outcome_ends_at_once(end):
+    async with served(watch) as peer, peer.open_stream(SUBJECT) as stream:
+        await stream.send_many(ROWS[: 1 if end in ("reply before", "helper task") else 9])
+        if end == "reply before":
+            await anext(stream)
+        stream.finish()
+        if end == "helper task":
+            async with trio.open_nursery() as tasks:
+                tasks.start_soon(anext, stream)
+        elif end in ("reply", "timeout"):
+            await anext(stream)
+        with trio.move_on_after(0.01):
+            if end == "timeout":
+                await anext(stream)
+            elif end == "wait":
+                await stream.acknowledged(stream.sent_count)
+    assert (stream.is_closed, stream.acknowledged_count) == (True, 0)
+
+
+@pytest.mark.parametrize("is_own_read", [False, True])
+def test_a_blocking_upload_waits_unless_its_own_thread_has_read(is_own_read):
+    def store(stream):
+        start.get(timeout=HANG_SECONDS)
+        stream.send(b"accepted")
+        start.get(timeout=HANG_SECONDS)
+        stored.extend(stream)
+
+    stored, start = [], queue.SimpleQueue()
+    with connected() as (node, peer), ThreadPoolExecutor(1) as other:
+        node.handle_stream("store", store)
+        with peer.open_stream("store") as stream:
+            stream.send_many(ROWS)
+            stream.finish()
+            start.put(None)
+            if is_own_read:
+                next(stream)
+            else:
+                other.submit(next, stream).result(HANG_SECONDS)
+                start.put(None)
+        assert stored == ([] if is_own_read else ROWS)
+        start.put(None)

@@ -100,6 +100,12 @@ class Driver(Protocol):
     def now(self) -> float:
         """Return the loop's time in seconds."""
 
+    def current_task(self) -> object:
+        """Return the task that is running."""
+
+    def has_ended(self, task: Any, /) -> bool:
+        """Whether a task has returned or raised."""
+
     async def sleep(self, seconds: float, /) -> None:
         """Suspend the current task for ``seconds``."""
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ztransport._backends import base
+from ztransport._core import progress
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._core.stream_slots import StreamSlots
 from ztransport._errors import Error
@@ -19,7 +20,9 @@ DISCARD_SECONDS: Final = 1.0
 """How often the messages of a handler that acknowledges nothing are discarded."""
 
 STALL_SECONDS: Final = 30.0
-"""How long a handler may stay blocked by a full window before its dropped stream is reset."""
+"""How long a handler may stay blocked by a full window, while the upload makes no progress, before
+its dropped stream is reset.
+"""
 
 _FIRST_WINDOW_BYTES: Final = 256 << 10
 """An abandoned download is reset after this much, which any unread stream may hold anyway."""
@@ -79,21 +82,23 @@ class DroppedStreams:
         number of messages cannot be returned at all, because that would acknowledge them.
         """
         driver, size, size_max = base.running(), 0, self._limits.connection_bytes_max // 4
-        active_at = driver.now()
+        watch = progress.Watch(stream, STALL_SECONDS)
         while not stream.is_peer_finished or stream.acknowledged_count < stream.sent_count:
             if size < size_max and (sizes := _discard(stream)):
                 counts[stream] += len(sizes)
-                size, active_at = size + sum(sizes), driver.now()
+                size += sum(sizes)
+                watch.restart()
                 if _is_abandoned_download(stream, counts[stream], size):
                     return
-            elif driver.now() > active_at + STALL_SECONDS and (
+            elif (
                 size >= size_max or self._has_used_its_share(counts[stream], counts)
-            ):
+            ) and not watch.pause():
                 return
             self.slots.yield_to_requests(stream)
             waiter = stream._acknowledged(stream.acknowledged_count + 1)
             if waiter is None or await driver.wait_bounded(waiter, DISCARD_SECONDS, shield=False):
-                size, active_at = 0, driver.now()
+                size = 0
+                watch.restart()
 
     def _has_used_its_share(self, count: int, counts: dict[Stream, int]) -> bool:
         """Whether ``count`` messages may block a handler, among the ``counts`` of its peer."""

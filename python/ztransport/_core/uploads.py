@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from ztransport._backends import base
+from ztransport._core import progress
 from ztransport._errors import DeadlineExceeded, Error
 
 if TYPE_CHECKING:
     from ztransport._ztransport import StreamCore
 
 STALL_SECONDS: Final = 5.0
-"""How long the end of an upload's block waits for each further acknowledgement."""
+"""How long the end of an upload's block waits while the upload makes no progress."""
 
 _UNFINISHED: Final = (
     "the block of the stream {!r} has ended with {} of {} messages unacknowledged, so it is "
@@ -28,13 +29,29 @@ async def confirm(stream: StreamCore) -> None:
     if not stream._is_finished:
         stream._check_open()
         raise Error(_UNFINISHED.format(*_unacknowledged(stream)), "unknown")
+    if _has_seen_outcome(stream):
+        return
+    driver, watch = base.running(), progress.Watch(stream, STALL_SECONDS)
     while (count := stream.acknowledged_count) < stream.sent_count:
         waiter = stream._acknowledged(count + 1)
-        if waiter is not None and not await base.running().wait_bounded(
-            waiter, STALL_SECONDS, shield=False
-        ):
+        if waiter is None:
+            continue
+        if not await driver.wait_bounded(waiter, watch.pause(), shield=False) and not watch.pause():
             text = _STALLED.format(*_unacknowledged(stream), STALL_SECONDS)
             raise DeadlineExceeded(text, "unknown")
+
+
+def _has_seen_outcome(stream: StreamCore) -> bool:
+    """Whether the program leaves a finished stream with what it has waited for, or has given up.
+
+    The block's own task knows what it has read. Another task may only be showing progress, so its
+    reads count only if it has ended with the reply to a single message, as in `asyncio.wait_for`.
+    """
+    driver, follower = base.running(), stream._follower
+    if follower is not None and follower is driver.current_task():
+        return True
+    is_query = stream.sent_count == 1 and stream._has_read_reply
+    return is_query and (follower is None or driver.has_ended(follower))
 
 
 def _unacknowledged(stream: StreamCore) -> tuple[str, int, int]:

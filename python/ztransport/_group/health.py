@@ -110,10 +110,19 @@ class Check:
         if self._waiter is not None:
             self.peer._interrupt(self._waiter, Closed("the health check was cancelled"))
 
+    @property
+    def is_behind_upload(self) -> bool:
+        """Whether the check waits behind other output, which still reaches the server."""
+        try:
+            return self.peer._seconds_since_progress < STALL_SECONDS
+        except Error:
+            return False
+
     async def result(self, peer: Peer, seconds: float) -> Health | None:
         """Wait up to ``seconds``, and judge the server at ``peer``; `None` is inconclusive.
 
-        Without a reply it is silent if a probe stays unanswered, and otherwise only busy.
+        Without a reply it is silent if a probe stays unanswered, and otherwise only busy. The check
+        and the probe may both wait behind an upload, so the server is not silent while that moves.
         """
         probes = []
         try:
@@ -124,9 +133,10 @@ class Check:
                 if not self.is_outstanding:
                     return self.found if peer is self.peer else None
                 probes.append(_unanswered_probe(peer))
+            is_receiving = peer._seconds_since_progress < REPLY_SECONDS
         except Error:
             return None
-        return "silent" if probes[0] and probes[0] == probes[1] else "serving"
+        return "silent" if probes[0] and probes[0] == probes[1] and not is_receiving else "serving"
 
 
 class Activity:

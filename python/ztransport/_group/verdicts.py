@@ -241,7 +241,8 @@ def while_unanswered(pool: ReplicaSet, replica: Replica) -> health.Health:
     has_calls = replica.running or (load and replica.calls > activity.calls_checked)
     least = min((each.load for each in pool.balancer.healthy), default=load)
     is_busy = has_calls and not activity.risks_calls and load <= 2 * least + FAILURES_MAX
-    if is_busy and replica.health == "serving":
+    is_behind_upload = replica.check is not None and replica.check.is_behind_upload
+    if (is_busy or is_behind_upload) and replica.health == "serving":
         return "serving"
     return activity.while_unanswered(pool.now(), replica.health)
 

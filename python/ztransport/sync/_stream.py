@@ -59,13 +59,23 @@ def _split(bytes_max: int, message: bytes, _loop: BackgroundLoop) -> list[bytear
 class StreamMethods(Block[awaited.Stream]):
     """All of `Stream` but its ``peer``, whose class opens streams and so imports this module."""
 
-    __slots__ = ("_engine", "_messages", "_outer_error", "_reads_in_loop", "_source", "_thread")
+    __slots__ = (
+        "_engine",
+        "_messages",
+        "_outer_error",
+        "_reader",
+        "_reads_in_loop",
+        "_source",
+        "_thread",
+    )
 
     def __init__(self, inner: awaited.Stream, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
         # An exception that is already being handled is no failure of the stream's user.
         self._outer_error = sys.exception()
         self._thread = threading.get_ident()
+        # The thread or greenlet that has last begun to read, or to wait for all acknowledgements.
+        self._reader: int | None = None
         self._messages: Reading[bytes] | None = None
         self._engine = inner.peer._engine
         self._source = Source(inner, self._engine, loop, is_shared=False)
@@ -116,6 +126,8 @@ class StreamMethods(Block[awaited.Stream]):
 
     def _leave(self, error: BaseException | None) -> None:
         self._outer_error = None  # Its traceback may refer to the stream.
+        if self._reader == threading.get_ident():
+            self._inner._exempt_if_followed()
         if error is not None or self._inner._is_unconfirmed_upload or not self._close_directly():
             kind = None if error is None else type(error)
             self._loop.do_close(self._inner.__aexit__, kind, error, None)
@@ -137,13 +149,14 @@ class StreamMethods(Block[awaited.Stream]):
 
     def __iter__(self) -> Self:
         """Iterate over the peer's messages."""
+        self._reader = threading.get_ident()
         return self
 
     def __next__(self) -> bytes:
         """Return the next message. An interrupted call consumes none."""
-        if self._messages is None:
-            self._messages = self._reading(StreamCore._next.__get__(self._inner))
-        return self._messages.__next__()
+        if (messages := self._messages) is None:
+            messages = self._messages = self._reading(StreamCore._next.__get__(self._inner))
+        return messages.__next__()
 
     def batches(self, *, hold: bool = False) -> Iterator[list[bytes]]:
         """Iterate over lists of the messages that have arrived, which is faster.
@@ -169,6 +182,7 @@ class StreamMethods(Block[awaited.Stream]):
 
     def _reading(self, take: Callable[[], Item | None]) -> Reading[Item]:
         """Iterate over the results of ``take``, which bypasses a traced stream's Python methods."""
+        self._reader = threading.get_ident()
         return Reading(self._source, take, on_failure=self._opened._note_read_failed)
 
     @property
@@ -443,7 +457,7 @@ class StreamMethods(Block[awaited.Stream]):
             Error: The peer has reset the stream with this error.
         """
         _parts.check_arguments(bytes_max, allocate)
-        inner = self._opened
+        inner, self._reader = self._opened, threading.get_ident()
         if allocate is bytearray and not self._reads_in_loop:
             take, split = StreamCore._next.__get__(inner), functools.partial(_split, bytes_max)
             try:
@@ -536,6 +550,8 @@ class StreamMethods(Block[awaited.Stream]):
             stream.acknowledged(stream.sent_count)
         """
         if not 0 <= count <= self._opened.acknowledged_count:
+            if count >= self._inner.sent_count:
+                self._reader = threading.get_ident()
             self._loop.run(self._opened.acknowledged, count)
 
     def acknowledgements(self) -> Iterator[int]:
@@ -553,6 +569,7 @@ class StreamMethods(Block[awaited.Stream]):
 
     def finish(self) -> None:
         """End this side's direction. The peer can keep sending."""
+        self._messages = None  # The next read then records its thread.
         self._do(self._opened._finish)
 
     def close(self) -> None:

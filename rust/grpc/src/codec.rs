@@ -7,7 +7,7 @@ use std::task::{Context, Waker};
 use h2::Reason as Http2Reason;
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::event::{Body, Event, SendError};
-use ztransport_proto::external::{CallOption, CodecFactory, ExternalCodec};
+use ztransport_proto::external::{CallOption, CodecFactory, ExternalCodec, SendProgress};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::hello::{Hello, Settings};
 use ztransport_proto::limits::{LOCAL_STALL_MS, REQUEST_BATCH_MAX};
@@ -64,11 +64,12 @@ impl ExternalCodec for Connection {
         self.set_time(now);
         self.register_new_calls(events);
         if !input.is_empty() {
-            self.guard.received_at = now;
+            (self.guard.received_at, self.guard.backlog) = (now, None);
             self.statistics.received.wire_bytes += input.len() as u64;
             self.feed(input)?;
         }
         self.drive(events, events_max)?;
+        self.report_progress();
         if let Http::Closed = self.http {
             self.pipe.buffers().input.clear();
         }
@@ -123,6 +124,18 @@ impl ExternalCodec for Connection {
 
     fn next_deadline(&self) -> Option<Time> {
         Some(self.timeout_at())
+    }
+
+    fn needs_send_progress(&self, now: Time) -> bool {
+        self.keepalive_at() <= now
+    }
+
+    fn note_send_progress(&mut self, progress: SendProgress) {
+        self.guard.progress = progress;
+    }
+
+    fn peer_progress_at(&self) -> Option<Time> {
+        self.guard.moved_at
     }
 
     fn poll_output(&mut self, now: Time) -> &[u8] {

@@ -204,6 +204,13 @@ impl Connection {
     /// Takes the bytes that `h2` has written to its in-memory socket, to send them to the client.
     pub(crate) fn take_output(&mut self) -> BytesMut {
         let mut buffers = self.pipe.buffers();
+        // Unless `h2` has more to write, its output ends with a whole frame.
+        if let Some(report) = self.guard.reporter.take()
+            && !buffers.is_blocked
+            && matches!(self.http, Http::Open(_))
+        {
+            buffers.output.extend_from_slice(&report);
+        }
         let output = buffers.take_output();
         self.unwritten = match buffers.is_blocked {
             true => self.unwritten.saturating_sub(output.len()),

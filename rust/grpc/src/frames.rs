@@ -1,9 +1,10 @@
-//! Scans the client's frames before `h2` parses them, for three things that `h2` does not report:
+//! Scans the client's frames before `h2` parses them, for four things that `h2` does not report:
 //!
 //! - the number of control frames, which HTTP/2 does not limit although each costs the receiver
 //!   work (RFC 9113 section 10.5);
 //! - a fragment in a request's path;
-//! - the client's SETTINGS_MAX_HEADER_LIST_SIZE.
+//! - the client's SETTINGS_MAX_HEADER_LIST_SIZE;
+//! - whether the client asks for reports of progress.
 //!
 //! The scanner also makes one change. Clients derive `:authority` from their target, which may be a
 //! socket path, a list of addresses or a name with slashes. gRPC servers accept any, but `h2`
@@ -15,6 +16,7 @@ use std::ops::Range;
 use bytes::BytesMut;
 
 use crate::hpack::Table;
+use crate::progress::REPORT_SETTING;
 
 /// Size of a frame header (RFC 9113 section 4.1).
 const HEAD_BYTES: usize = 9;
@@ -47,6 +49,7 @@ pub(crate) struct FrameScanner {
     /// The ids of streams whose `:path` contains a URI fragment (`#`).
     fragments: BTreeSet<u32>,
     pub(crate) header_list_bytes_max: Option<u32>,
+    pub(crate) wants_reports: bool,
 }
 
 impl FrameScanner {
@@ -58,6 +61,7 @@ impl FrameScanner {
             table: Table::default(),
             fragments: BTreeSet::new(),
             header_list_bytes_max: None,
+            wants_reports: false,
         }
     }
 
@@ -101,6 +105,7 @@ impl FrameScanner {
 
     fn read_settings(&mut self) {
         for &[high, low, a, b, c, d] in self.held[HEAD_BYTES..].as_chunks().0 {
+            self.wants_reports |= [high, low, a, b, c, d] == REPORT_SETTING;
             if [high, low] == MAX_HEADER_LIST_SIZE {
                 self.header_list_bytes_max = Some(u32::from_be_bytes([a, b, c, d]));
             }

@@ -1,11 +1,13 @@
 //! The per-connection state of flood protection (`flood.rs`) and timeouts (`keepalive.rs`).
 
 use h2::PingPong;
+use ztransport_proto::external::SendProgress;
 use ztransport_proto::limits::Limits;
 use ztransport_proto::overhead::Overhead;
 use ztransport_proto::time::Time;
 
 use crate::limits::{OVERHEAD_FRAMES_PER_MESSAGE, calls_max};
+use crate::progress::{Backlog, Reporter};
 
 #[derive(Debug)]
 pub(crate) struct Guard {
@@ -18,6 +20,13 @@ pub(crate) struct Guard {
     pub(crate) received_at: Time,
     pub(crate) pinged_at: Time,
     pub(crate) ping: Option<PingPong>,
+    /// The latest measurement of the output.
+    pub(crate) progress: SendProgress,
+    /// The output ahead of the unanswered ping, until it has left.
+    pub(crate) backlog: Option<Backlog>,
+    /// The last time at which a part of such output has left.
+    pub(crate) moved_at: Option<Time>,
+    pub(crate) reporter: Reporter,
     /// The time since which the connection has had no call.
     pub(crate) idle_since: Option<Time>,
 }
@@ -30,6 +39,10 @@ impl Guard {
             received_at: now,
             pinged_at: now,
             ping: None,
+            progress: SendProgress::default(),
+            backlog: None,
+            moved_at: None,
+            reporter: Reporter::default(),
             idle_since: Some(now),
         }
     }

@@ -10,10 +10,19 @@ use ztransport_proto::time::Time;
 
 use crate::connection::{Connection, Http};
 use crate::limits::GOAWAY_TIMEOUT_MS;
+use crate::progress::{Backlog, Movement};
 
 impl Connection {
-    /// Pings a silent client, and ends the connection if it stays silent.
+    /// Pings a silent client, and ends the connection if it stays silent. A client owes no reply
+    /// while a download ahead of the ping is still reaching it.
     pub(crate) fn check_keepalive(&mut self) -> Result<(), Error> {
+        let (now, progress) = (self.now, self.guard.progress);
+        if self.keepalive_at() > now {
+            return Ok(());
+        }
+        if Backlog::advance(&mut self.guard.backlog, now, progress.delivered) == Movement::Partial {
+            (self.guard.received_at, self.guard.moved_at) = (now, Some(now));
+        }
         if self.dead_at() <= self.now {
             let silent = "no reply to a PING within grpc_liveness_timeout_ms";
             return Err(match self.http {
@@ -23,6 +32,8 @@ impl Connection {
         }
         if self.ping_at() <= self.now {
             self.guard.pinged_at = self.now;
+            let end = progress.accepted + (self.output_bytes() + self.unwritten) as u64;
+            self.guard.backlog = Backlog::new(now, progress.delivered, end);
             if let Some(ping) = &mut self.guard.ping {
                 let _ = ping.poll_pong(&mut Context::from_waker(Waker::noop()));
                 let _ = ping.send_ping(Ping::opaque());
@@ -71,7 +82,15 @@ impl Connection {
     }
 
     pub(crate) fn keepalive_at(&self) -> Time {
-        self.ping_at().min(self.dead_at())
+        let due_at = self.ping_at().min(self.dead_at());
+        (self.guard.backlog).map_or(due_at, |backlog| backlog.check_at.min(due_at))
+    }
+
+    /// Shows a client that has asked for it that its slow request is arriving.
+    pub(crate) fn report_progress(&mut self) {
+        let received = self.statistics.received.wire_bytes;
+        let is_receiving = self.frames.wants_reports && self.memory.windows.receiving > 0;
+        self.is_dirty |= (self.guard.reporter).note_input(self.now, received, is_receiving);
     }
 
     fn ping_at(&self) -> Time {

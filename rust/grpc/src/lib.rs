@@ -51,7 +51,7 @@
 
 // Import order: a module may import only those before it.
 //
-//   limits, status, content_type, metadata, message, policy, pipe, hpack, frames, names,
+//   limits, status, content_type, metadata, message, policy, pipe, progress, hpack, frames, names,
 //   flow_control, counters, server, request, response, request_head, call, guard, connection, client
 //
 // admit, call_timers, flood, keepalive and codec add methods to the server's `Connection`.
@@ -75,6 +75,7 @@ mod metadata;
 mod names;
 mod pipe;
 mod policy;
+mod progress;
 mod request;
 mod request_head;
 mod response;

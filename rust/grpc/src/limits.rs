@@ -80,8 +80,9 @@ pub(crate) const WAITING_PROBE_INTERVAL_MS: u64 = 1_000;
 /// The limit of a client's backoff between keepalive probes. It is the interval that gRPC servers
 /// permit by default (gRFC A8).
 pub(crate) const PROBE_INTERVAL_MS_MAX: u64 = 300_000;
-/// While a probe waits behind other output, the client checks at this interval whether that moves.
-pub(crate) const QUEUED_PROBE_CHECK_MS: u64 = 250;
+/// The largest DATA frame of a client. gRPC's C core permits 4 MiB, but on a slow link such a frame
+/// would hold up other calls, health checks and the replies to the server's pings for minutes.
+pub(crate) const CLIENT_FRAME_BYTES_MAX: usize = 64 * 1024;
 /// The bytes of a server's GOAWAY that are kept for error messages.
 pub(crate) const GOAWAY_BYTES_MAX: usize = 256;
 /// Size of a gRPC message's prefix: the compressed flag and the length.

@@ -173,6 +173,9 @@ pub enum Event {
         /// The bytes that the queue holds.
         bytes_max: u64,
     },
+    /// The peer waits for acknowledgements, and asks whether the streams that this side forwards
+    /// make progress on their later hops (W-103).
+    ProgressInquiry,
     /// The peer has finished a stream, and acknowledges no more of its messages (W-101).
     StreamLeft {
         /// The stream's id.

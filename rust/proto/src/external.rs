@@ -110,6 +110,16 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// Records how far the output has got.
     fn note_send_progress(&mut self, _progress: SendProgress) {}
 
+    /// The last time at which a backlog of output was seen to move.
+    fn peer_progress_at(&self) -> Option<Time> {
+        None
+    }
+
+    /// Like [`crate::Connection::poll_progress`], given how far the connection's output has got.
+    fn poll_progress(&mut self, _now: Time, _id: u64, _progress: SendProgress) -> Option<Time> {
+        self.peer_progress_at()
+    }
+
     /// The next bytes to send, or an empty slice if there are none.
     fn poll_output(&mut self, now: Time) -> &[u8];
 

@@ -101,6 +101,12 @@ pub const LAZY: u8 = 0xc1;
 /// The skippable frame type with which a stream's reader makes its acknowledged count final.
 pub const LEAVE: u8 = 0xc2;
 
+/// The skippable frame type that asks for the progress of the streams that its receiver forwards.
+pub const INQUIRY: u8 = 0xc3;
+
+/// The skippable frame type that reports the progress of forwarded streams on their later hops.
+pub const ONWARD: u8 = 0xc4;
+
 /// The 16-byte header of every frame (W-4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {

@@ -93,6 +93,11 @@ pub const REQUEST_BATCH_MAX: usize = 32;
 /// If a timer fires more than this late, the local event loop was stalled, and the delay does not
 /// count against the peer's timeouts (W-49).
 pub const LOCAL_STALL_MS: u32 = 100;
+/// The least time between two reports or checks of a transfer's progress.
+pub const PROGRESS_INTERVAL_MS: u64 = 250;
+/// The least growth of a count of received bytes that is reported, and that counts as progress. An
+/// idle connection thus needs a report only every few minutes.
+pub const PROGRESS_BYTES_MIN: u64 = 1_024;
 
 /// The default time for which a gRPC peer may stay silent, or not read, before it is disconnected.
 ///

@@ -252,9 +252,22 @@ impl Liveness {
             return None;
         }
         self.skips_left = SKIPPED_PINGS_MAX;
+        Some(self.begin_ping(now))
+    }
+
+    /// Records a PING that is sent now, and returns its payload.
+    pub(crate) fn begin_ping(&mut self, now: Time) -> u64 {
         self.last_ping = (self.last_ping.0 + 1, now);
         self.timed_ping.get_or_insert(self.last_ping);
-        Some(self.last_ping.0)
+        self.last_ping.0
+    }
+
+    pub(crate) const fn is_answered(&self, ping: u64) -> bool {
+        self.last_pong >= ping
+    }
+
+    pub(crate) const fn last_input_at(&self) -> Time {
+        self.last_input_at
     }
 
     /// Whether a PONG is outstanding, and the next PING can wait for it for another interval.

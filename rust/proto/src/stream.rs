@@ -54,6 +54,21 @@ pub(crate) struct Stream {
     pub(crate) is_lazy: bool,
     /// Whether we have permitted the peer to do so.
     pub(crate) is_peer_lazy: bool,
+    /// How far our messages have got; `None` until the application polls that.
+    pub(crate) transit: Option<Box<Transit>>,
+}
+
+/// How far a stream's messages have got on their way to its reader (W-102).
+#[derive(Debug, Default)]
+pub(crate) struct Transit {
+    /// The number of messages that end before the output offset `end`; `None` while the fragments
+    /// of one are queued.
+    pub(crate) count: Option<u64>,
+    pub(crate) end: u64,
+    /// The one late probe that counts after the messages have arrived. Their acknowledgement may
+    /// wait behind the peer's own output, but a link that is always busy must not hide a stall.
+    pub(crate) last_probe: Option<u64>,
+    pub(crate) moved_at: Option<Time>,
 }
 
 /// Whether a stream's reader is waiting for a message, and whether that was reported to the sender

@@ -129,14 +129,31 @@ impl<O: Os> Connection<O> {
 
     /// Tells a codec how far its output has got, if its next timeout depends on that.
     fn report_send_progress(&mut self, now: Time) {
-        if let Some(Codec::External(codec)) = &mut self.codec
-            && codec.needs_send_progress(now)
+        let is_needed =
+            matches!(&self.codec, Some(Codec::External(codec)) if codec.needs_send_progress(now));
+        if let Some(progress) = is_needed.then(|| self.send_progress())
+            && let Some(Codec::External(codec)) = &mut self.codec
         {
-            let under_way = self.socket.unacknowledged_bytes();
-            codec.note_send_progress(SendProgress {
-                accepted: self.bytes_sent + self.filter.pending_bytes() as u64,
-                delivered: self.bytes_sent.saturating_sub(under_way),
-            });
+            codec.note_send_progress(progress);
+        }
+    }
+
+    /// Asks the kernel how far the output has got.
+    fn send_progress(&self) -> SendProgress {
+        let under_way = self.socket.unacknowledged_bytes();
+        SendProgress {
+            accepted: self.bytes_sent + self.filter.pending_bytes() as u64,
+            delivered: self.bytes_sent.saturating_sub(under_way),
+        }
+    }
+
+    /// Returns the last time at which a stream's messages were seen to move.
+    pub(crate) fn poll_progress(&mut self, now: Time, id: u64) -> Option<Time> {
+        let progress = self.is_grpc().then(|| self.send_progress());
+        match self.codec.as_mut()? {
+            Codec::Zt(codec) => codec.poll_progress(now, id),
+            Codec::External(codec) => codec.poll_progress(now, id, progress?),
+            _ => None,
         }
     }
 

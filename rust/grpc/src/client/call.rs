@@ -1,5 +1,6 @@
 //! The client's state for one call: sends its request and turns its response into events.
 
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -13,7 +14,8 @@ use super::frames::ServerFrames;
 use super::outcome::Fault;
 use super::response::{Part, Response};
 use super::retry::{REPLAY_BYTES_MAX, RefusalBackoff};
-use crate::limits::{PREFIX_BYTES, SMALL_BYTES_MAX, UNREAD_MESSAGES_MAX};
+use super::upload::{Data, Upload};
+use crate::limits::{CLIENT_FRAME_BYTES_MAX, PREFIX_BYTES, SMALL_BYTES_MAX, UNREAD_MESSAGES_MAX};
 use crate::message::{framed, prefix};
 use crate::status::INTERNAL;
 
@@ -23,10 +25,12 @@ pub(super) struct Call {
     /// The opaque value by which events identify a unary call to its caller; `None` for a stream.
     pub(super) token: Option<u64>,
     pub(super) deadline: Option<Time>,
-    request: SendStream<Bytes>,
+    request: SendStream<Data>,
     response: Response,
     waker: Waker,
     sent_bytes: usize,
+    /// The progress of a stream's messages; `None` for a unary call.
+    pub(super) upload: Option<Box<Upload>>,
     pub(super) is_finished: bool,
     /// Whether a send was refused for lack of credit, so that the sender waits for an event.
     is_blocked: bool,
@@ -51,7 +55,7 @@ pub(super) struct ReceiveContext<'a> {
 }
 
 impl Call {
-    pub(super) fn new(response: Response, request: SendStream<Bytes>, waker: Waker) -> Self {
+    pub(super) fn new(response: Response, request: SendStream<Data>, waker: Waker) -> Self {
         Self {
             id: request.stream_id().as_u32().into(),
             token: None,
@@ -60,6 +64,7 @@ impl Call {
             response,
             waker,
             sent_bytes: 0,
+            upload: None,
             is_finished: false,
             is_blocked: false,
             headers: None,
@@ -75,24 +80,33 @@ impl Call {
         let _ = (self.response).poll(&mut Context::from_waker(&self.waker), 0);
     }
 
-    /// Queues a message. Send errors are ignored: they mean that the server has ended the call,
-    /// which the response reports.
+    /// Queues a message.
     pub(super) fn send(&mut self, body: &Body<'_>, is_last: bool) {
         self.sent_bytes += PREFIX_BYTES + body.size();
-        let wire = match body.shared() {
+        let mut wire = match body.shared() {
             Some(message) if message.len() > SMALL_BYTES_MAX => {
                 let prefix = Bytes::copy_from_slice(&prefix(false, message.len()));
-                let _ = self.request.send_data(prefix, false);
+                self.queue(prefix, false);
                 message.clone()
             }
             _ => framed(body.as_slice()),
         };
-        let _ = self.request.send_data(wire, is_last);
+        while wire.len() > CLIENT_FRAME_BYTES_MAX {
+            self.queue(wire.split_to(CLIENT_FRAME_BYTES_MAX), false);
+        }
+        self.queue(wire, is_last);
+    }
+
+    /// Passes data to `h2`, which never joins two pieces into one frame. Errors are ignored: they
+    /// mean that the server has ended the call, which the response reports.
+    fn queue(&mut self, bytes: Bytes, is_last: bool) {
+        let written = self.upload.as_ref().map(|it| Arc::clone(&it.written));
+        let _ = self.request.send_data(Data { bytes, written }, is_last);
     }
 
     pub(super) fn finish(&mut self) {
         self.is_finished = true;
-        let _ = self.request.send_data(Bytes::new(), true);
+        self.queue(Bytes::new(), true);
     }
 
     /// Whether another message may be queued on this call. If not, a `StreamCredit` event follows

@@ -44,9 +44,17 @@ impl ExternalCodec for Connection {
             }
             self.statistics.received.pings += u64::from(self.liveness.received(now));
             self.statistics.received.wire_bytes += input.len() as u64;
+            // `h2` may read nothing until a full socket has drained, so reports bypass it.
+            let (is_for_h2, reported) =
+                (!self.server.has_only_reports(input), self.server.received);
             self.server.scan(input)?;
-            self.pipe.buffers().input.extend_from_slice(input);
-            self.poll_http();
+            if self.server.received > reported {
+                self.liveness.moved_at = Some(now);
+            }
+            if is_for_h2 {
+                self.pipe.buffers().input.extend_from_slice(input);
+                self.poll_http();
+            }
         }
         self.drive(now, events).map(|()| input.len())
     }
@@ -91,6 +99,18 @@ impl ExternalCodec for Connection {
 
     fn note_send_progress(&mut self, progress: SendProgress) {
         self.liveness.note_progress(progress);
+    }
+
+    fn peer_progress_at(&self) -> Option<Time> {
+        self.liveness.moved_at
+    }
+
+    fn poll_progress(&mut self, now: Time, id: u64, progress: SendProgress) -> Option<Time> {
+        let (queued, sent) = (self.output_bytes() as u64, self.statistics.sent.wire_bytes);
+        let kernel = (progress.delivered, progress.accepted + queued);
+        let server = (self.server.received, sent + queued);
+        let upload = self.stream(id).ok()?.upload.as_mut()?;
+        upload.poll(now, [kernel, server])
     }
 
     fn poll_output(&mut self, _: Time) -> &[u8] {
@@ -317,6 +337,9 @@ impl Connection {
             return Ok(());
         }
         if self.liveness.is_probing() {
+            if self.pipe.buffers().is_blocked {
+                self.liveness.note_blocked(now, self.output_bytes());
+            }
             return match self.liveness.has_timed_out(now, &self.settings.limits) {
                 true => Err(Error::new(Reason::Silent, "the server does not respond")),
                 false => Ok(()),

@@ -5,7 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use h2::client::{self, Builder, SendRequest};
 use http::Uri;
 use ztransport_proto::deadlines::Deadlines;
@@ -26,13 +26,16 @@ use super::response::Response;
 use super::retry::RefusalBackoff;
 use super::target::Target;
 use super::turns::Turns;
+use super::upload::{Data, Upload};
 use crate::content_type;
+use crate::frames::PREFACE;
 use crate::limits::{
     CLIENT_CALLS_RESET_MAX, CLIENT_WINDOW_BYTES_MIN, RESPONSE_HEADER_LIST_BYTES_MAX,
     UNARY_WINDOW_BYTES, WINDOW_BYTES_MAX,
 };
 use crate::names::Names;
 use crate::pipe::{Pipe, Woken};
+use crate::progress::REPORT_SETTING;
 
 /// The client side of one gRPC connection.
 pub(super) struct Connection {
@@ -40,8 +43,8 @@ pub(super) struct Connection {
     pub(super) settings: Arc<Settings>,
     pub(super) hello: Hello,
     /// The `h2` connection; `None` once HTTP/2 has ended. Output left in `pipe` may still be sent.
-    pub(super) http: Option<client::Connection<Pipe, Bytes>>,
-    sender: SendRequest<Bytes>,
+    pub(super) http: Option<client::Connection<Pipe, Data>>,
+    sender: SendRequest<Data>,
     pub(super) pipe: Pipe,
     /// The output returned by `poll_output` and not yet consumed.
     pub(super) pending_output: BytesMut,
@@ -96,7 +99,7 @@ impl Connection {
         let Poll::Ready(Ok((sender, http))) = pin!(handshake).poll(&mut noop_context()) else {
             unreachable!("an empty pipe takes the preface");
         };
-        Self {
+        let mut connection = Self {
             target,
             hello: Hello::initial(),
             http: Some(http),
@@ -123,7 +126,21 @@ impl Connection {
             turns: Turns::default(),
             statistics: Statistics::default(),
             settings,
-        }
+        };
+        connection.ask_for_reports();
+        connection
+    }
+
+    /// Adds an entry to the first SETTINGS frame, for which `h2` has no method.
+    fn ask_for_reports(&mut self) {
+        self.poll_http();
+        let output = &mut self.pipe.buffers().output;
+        // The frame follows the preface. It has 9 bytes of header, and its length fits the third.
+        let length_at = PREFACE.len() + 2;
+        let rest = output.split_off(PREFACE.len() + 9 + usize::from(output[length_at]));
+        output[length_at] += REPORT_SETTING.len() as u8;
+        output.extend_from_slice(&REPORT_SETTING);
+        output.extend_from_slice(&rest);
     }
 
     /// Lets `h2` read its input and write its output. No waker is needed, because this method is
@@ -287,6 +304,7 @@ impl Connection {
         let response = Response::Awaited { future, has_codec };
         let mut call = Box::new(Call::new(response, request, self.woken.waker(id)));
         (call.token, call.deadline) = (token, deadline);
+        call.upload = token.is_none().then(Box::<Upload>::default);
         call.watch();
         self.backoff.has_reached_limit |=
             self.calls.len() + 1 >= self.sender.current_max_send_streams();

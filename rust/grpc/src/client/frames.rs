@@ -1,10 +1,12 @@
-//! Reads the server's SETTINGS and GOAWAY frames before `h2` gets them. It does not report the
-//! arrival of SETTINGS, the limit on headers, or the reason of a GOAWAY to the calls that precede it.
+//! Reads the server's SETTINGS, GOAWAY and reports of progress before `h2` gets them. It does not
+//! report the arrival of SETTINGS, the limit on headers, or the reason of a GOAWAY to the calls that
+//! precede it, and it skips unknown frames.
 
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::external::GoAway;
 
 use crate::limits::GOAWAY_BYTES_MAX;
+use crate::progress::{REPORT_BYTES, REPORT_HEAD};
 
 const HEAD_BYTES: usize = 9;
 const SETTING_BYTES: usize = 6;
@@ -15,12 +17,15 @@ const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// An incremental scanner for the server's byte stream.
 #[derive(Debug, Default)]
 pub(super) struct ServerFrames {
-    /// The bytes received so far of an incomplete frame header or SETTINGS entry.
+    /// The bytes received so far of an incomplete frame header, SETTINGS entry or report.
     partial: Vec<u8>,
     /// Bytes until the next frame header.
     rest: usize,
     is_in_settings: bool,
     is_in_goaway: bool,
+    is_in_report: bool,
+    /// The bytes that the server has reported as received.
+    pub(super) received: u64,
     /// The start of the latest GOAWAY's payload.
     goaway: Vec<u8>,
     has_begun: bool,
@@ -39,6 +44,9 @@ impl ServerFrames {
             } else if self.is_in_settings {
                 self.rest -= self.gather(&mut input, SETTING_BYTES);
                 self.read_setting();
+            } else if self.is_in_report {
+                self.rest -= self.gather(&mut input, size_of::<u64>());
+                self.read_report();
             } else {
                 let skipped = self.rest.min(input.len());
                 if self.is_in_goaway {
@@ -50,6 +58,13 @@ impl ServerFrames {
             self.has_arrived |= self.has_begun && self.rest == 0;
         }
         Ok(())
+    }
+
+    /// Whether the next `input` consists of whole reports.
+    pub(super) fn has_only_reports(&self, input: &[u8]) -> bool {
+        let (frames, rest) = input.as_chunks::<REPORT_BYTES>();
+        let is_aligned = self.rest == 0 && self.partial.is_empty() && rest.is_empty();
+        is_aligned && frames.iter().all(|frame| frame.starts_with(&REPORT_HEAD))
     }
 
     /// The server's latest GOAWAY, if it has sent one.
@@ -91,6 +106,7 @@ impl ServerFrames {
             };
             return Err(Error::new(Reason::NotGrpc, detail));
         }
+        self.is_in_report = self.partial == REPORT_HEAD;
         self.is_in_goaway = kind == GOAWAY;
         if self.is_in_goaway {
             self.goaway.clear();
@@ -98,6 +114,13 @@ impl ServerFrames {
         self.has_begun = true;
         self.partial.clear();
         Ok(())
+    }
+
+    fn read_report(&mut self) {
+        if let Ok(count) = self.partial[..].try_into() {
+            self.received = u64::from_be_bytes(count);
+            self.partial.clear();
+        }
     }
 
     fn read_setting(&mut self) {

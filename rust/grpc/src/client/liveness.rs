@@ -5,14 +5,15 @@
 //! Limits that the user has set take precedence over that backoff.
 //!
 //! A probe waits behind earlier output, which on a slow link may take longer than the timeout. So
-//! its time restarts while that output keeps leaving. Later output does not count: the kernel of a
-//! frozen server still accepts some.
+//! its time restarts while that output keeps leaving. Later output counts only while it fills the
+//! socket, because the kernel of a frozen server still accepts some.
 
 use ztransport_proto::external::SendProgress;
 use ztransport_proto::limits::Limits;
 use ztransport_proto::time::Time;
 
-use crate::limits::{PROBE_INTERVAL_MS_MAX, QUEUED_PROBE_CHECK_MS, WAITING_PROBE_INTERVAL_MS};
+use crate::limits::{PROBE_INTERVAL_MS_MAX, WAITING_PROBE_INTERVAL_MS};
+use crate::progress::{Backlog, Movement};
 
 #[derive(Debug)]
 pub(super) struct Liveness {
@@ -27,24 +28,8 @@ pub(super) struct Liveness {
     progress: SendProgress,
     /// The output ahead of the unanswered probe, until it has left.
     backlog: Option<Backlog>,
-}
-
-/// A range of the output that has not left yet, as offsets in bytes.
-#[derive(Clone, Copy, Debug)]
-struct Backlog {
-    start: u64,
-    end: u64,
-    check_at: Time,
-}
-
-impl Backlog {
-    fn new(now: Time, start: u64, end: u64) -> Option<Self> {
-        (start < end).then(|| Self {
-            start,
-            end,
-            check_at: now.after_millis(QUEUED_PROBE_CHECK_MS),
-        })
-    }
+    /// The last time at which a part of such output has left, or the server has reported progress.
+    pub(super) moved_at: Option<Time>,
 }
 
 impl Liveness {
@@ -56,6 +41,7 @@ impl Liveness {
             probes: 0,
             progress: SendProgress::default(),
             backlog: None,
+            moved_at: None,
         }
     }
 
@@ -82,18 +68,26 @@ impl Liveness {
         self.backlog = Backlog::new(now, self.progress.delivered, end);
     }
 
+    /// Records that the socket is full, with `queued_bytes` and more waiting in the codec. The probe
+    /// may be behind all of them.
+    pub(super) fn note_blocked(&mut self, now: Time, queued_bytes: usize) {
+        let end = self.progress.accepted + queued_bytes as u64;
+        match &mut self.backlog {
+            Some(backlog) => backlog.end = end,
+            None => self.backlog = Backlog::new(now, self.progress.delivered, end),
+        }
+    }
+
     /// Restarts the time of the unanswered probe if output ahead of it has left, and returns whether
     /// that time is over.
     pub(super) fn has_timed_out(&mut self, now: Time, limits: &Limits) -> bool {
-        if let Some(Backlog { start, end, .. }) = self.backlog {
-            self.backlog = Backlog::new(now, self.progress.delivered.max(start), end);
-            if self.progress.delivered > start {
-                self.probed_at = Some(now);
-                // Bytes that were merely in flight must not hide the silence before the probe.
-                if self.backlog.is_some() {
-                    self.received_at = now;
-                }
+        match Backlog::advance(&mut self.backlog, now, self.progress.delivered) {
+            Movement::None => {}
+            Movement::Partial => {
+                (self.probed_at, self.received_at, self.moved_at) = (Some(now), now, Some(now));
             }
+            // Bytes that were merely in flight must not hide the silence before the probe.
+            Movement::Complete => self.probed_at = Some(now),
         }
         self.due_at(limits, true) <= now
     }

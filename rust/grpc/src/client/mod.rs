@@ -1,7 +1,7 @@
 //! The client side of a gRPC connection. The engine's requests map to unary calls, and its streams
 //! to all other kinds.
 
-// Import order: target, frames, liveness, retry, turns, outcome, headers, response, call,
+// Import order: target, frames, liveness, retry, turns, outcome, headers, response, upload, call,
 // connection, codec. A module may import only those before it.
 mod call;
 mod codec;
@@ -14,6 +14,7 @@ mod response;
 mod retry;
 mod target;
 mod turns;
+mod upload;
 
 use std::sync::Arc;
 

@@ -138,6 +138,10 @@ impl Connection {
         self.statistics.received.wire_bytes += at as u64;
         self.liveness
             .note_parsed(self.now, input.len() - at, partial, at > 0);
+        match partial && at < input.len() || !self.assembly.is_empty() {
+            true => self.report_partial_input(),
+            false => self.note_complete_input(),
+        }
         Ok(at)
     }
 
@@ -310,7 +314,7 @@ impl Connection {
                 self.handle_leave(frame.header.id, events)
             }
             (Verdict::Skip, _) => {
-                self.handle_skippable(frame);
+                self.handle_skippable(frame, events);
                 self.charge_overhead()
             }
             (Verdict::Accept, Some(kind)) => self.dispatch(kind, frame, events),

@@ -81,10 +81,14 @@ impl Connection {
     fn ping(&mut self) {
         let messages = self.statistics.sent.messages() + self.statistics.received.messages();
         if let Some(value) = self.liveness.ping(self.now, messages) {
-            let header = Header::new(Kind::Ping, 0, 0, 0);
-            self.output.put_control(header, &value.to_le_bytes());
-            self.statistics.sent.pings += 1;
+            self.put_ping(value);
         }
+    }
+
+    pub(super) fn put_ping(&mut self, value: u64) {
+        let header = Header::new(Kind::Ping, 0, 0, 0);
+        self.output.put_control(header, &value.to_le_bytes());
+        self.statistics.sent.pings += 1;
     }
 
     /// The time at which to call [`handle_timeout`](Self::handle_timeout) next. Call this only

@@ -280,11 +280,21 @@ impl Codec {
         }
     }
 
-    /// The time at which the peer last reported that more of our output had arrived. Only ZT/1 has
-    /// such reports.
+    /// The last time at which more of our output was seen to arrive. Zeebe's protocol cannot tell.
     #[must_use]
     pub fn peer_progress_at(&self) -> Option<Time> {
-        per_protocol!(self, _codec => _codec.peer_progress_at(), None, None)
+        match self {
+            Self::Zt(codec) | Self::Undecided(codec, _) => codec.peer_progress_at(),
+            Self::Zeebe(_) => None,
+            Self::External(codec) => codec.peer_progress_at(),
+        }
+    }
+
+    /// Tells a ZT/1 peer when the messages of each forwarded stream last moved on a later hop.
+    pub fn report_onward(&mut self, now: Time, streams: &[(u64, Time)]) {
+        if let Some(codec) = self.zt() {
+            codec.report_onward(now, streams);
+        }
     }
 
     /// Whether the peer has received all our one-way messages, so that later ones can use another

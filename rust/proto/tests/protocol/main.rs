@@ -13,6 +13,7 @@ mod limits;
 mod messages;
 mod model;
 mod operations;
+mod progress;
 mod requests;
 mod split;
 mod streams;

@@ -19,9 +19,9 @@ use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
 use crate::runtime::Key;
 use crate::runtime::core::Engine;
-use crate::stream::outbound;
 use crate::stream::state::{StreamCore, StreamError};
 use crate::stream::table::{ConnectionEntry, QueuedHandler, StreamRef, forget, start_handlers};
+use crate::stream::{outbound, progress};
 
 /// Only messages of at least this size go straight into a reader's target, so that small ones do not
 /// pay for looking for one.
@@ -184,6 +184,7 @@ pub(crate) fn handle(
                 outbound::failed(stream, why)
             })
         }
+        Event::ProgressInquiry => progress::answer_inquiry(engine, connection),
         Event::StreamClosed { id } => {
             apply(engine, behind, forget(engine, (connection, id))?, complete)
         }

@@ -5,7 +5,7 @@ use std::iter::once;
 
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyWeakrefReference};
 use ztransport_engine::{NodeKey, Refusal};
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -135,15 +135,35 @@ impl StreamCore {
         take: impl FnOnce(&mut State) -> Option<T>,
     ) -> PyResult<Option<T>> {
         self.engine().check_caller(py)?;
+        let mut is_new_follower = false;
         let (taken, error, progress) = self.state.with(|state| {
             state.ledger.finish();
-            state.followed = state.sent;
+            is_new_follower = state.follow();
             let taken = take(state);
             let error = taken.is_none().then(|| state.read_error()).flatten();
+            state.has_read_result = taken.is_some() || error.is_some();
+            if error.is_some() && state.failure.is_some() && !state.is_served {
+                (is_new_follower, state.is_followed_after_finish) = (true, true);
+            }
             (taken, error, state.key.zip(state.ledger.progress()))
         });
+        if is_new_follower {
+            self.note_follower(py);
+        }
         self.report(py, progress)?;
         error.map_or(Ok(taken), |error| Err(self.raised(py, &error)))
+    }
+
+    /// Records the current task as the one that looks for the outcome of a finished upload.
+    #[cold]
+    pub(crate) fn note_follower(&self, py: Python<'_>) {
+        let backend = self.engine().backend();
+        if backend.as_application_thread().is_none() {
+            // A callback of the event loop has no task.
+            let task = backend.current_task(py);
+            let weak = task.and_then(|task| PyWeakrefReference::new(&task)).ok();
+            self.state.lock().follower = weak.map(Bound::unbind);
+        }
     }
 
     /// Called before the reader sleeps: has the engine acknowledge all consumed messages, and

@@ -5,6 +5,7 @@ mod flow;
 mod forward;
 mod leave;
 pub(crate) mod outbound;
+pub(crate) mod progress;
 pub(crate) mod state;
 pub(crate) mod table;
 mod target;
@@ -199,7 +200,8 @@ impl StreamCore {
         let outbound = || Box::new(Outbound::new(first));
         let mut state = self.state.lock();
         state.outbound.get_or_insert_with(outbound);
-        state.followed = state.followed.max(has_payload.into()); // It makes no upload.
+        // The opening payload counts as a message, but makes no upload.
+        state.exempt = state.exempt.max(has_payload.into());
         Ok(())
     }
 
@@ -295,10 +297,32 @@ impl StreamCore {
         self.state.lock().peer_left
     }
 
-    /// Whether this side has opened the stream, and not looked for the outcome of its last messages.
+    /// Whether this side has opened the stream, and does not know the outcome of its last messages.
     #[getter]
     fn _is_unconfirmed_upload(&self) -> bool {
         self.state.lock().is_unconfirmed_upload()
+    }
+
+    /// The task that has looked for that outcome since `finish`, if there is one and it exists.
+    #[getter]
+    fn _follower<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        self.state.lock().follower.as_ref()?.bind(py).upgrade()
+    }
+
+    /// Whether the last read came after the last send, and has ended with a result.
+    #[getter]
+    fn _has_read_reply(&self) -> bool {
+        let state = self.state.lock();
+        state.has_read_result && state.followed == state.sent
+    }
+
+    /// Exempts the messages from confirmation if the stream was followed since `finish`. Any thread
+    /// may call this.
+    fn _exempt_if_followed(&self) {
+        let mut state = self.state.lock();
+        if state.is_followed_after_finish {
+            state.exempt = state.sent;
+        }
     }
 
     /// Whether this side has closed its own stream normally, with a message that it has read, and
@@ -472,7 +496,15 @@ impl StreamCore {
     /// are removed from this stream but not acknowledged. Returns whether all were forwarded, or
     /// `None` if none had arrived.
     fn _forward(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<Option<bool>> {
+        let key = sink.state.lock().key;
+        self.state.lock().forwarded_to = key;
         self.forward(py, sink)
+    }
+
+    /// Returns the seconds since this side's messages were last seen to move, on any hop. Only
+    /// repeated calls can see that: `_core/progress.py` makes them.
+    fn _poll_progress(&self, py: Python<'_>) -> PyResult<f64> {
+        self.poll_progress(py)
     }
 
     /// Lets the reader of `sink` acknowledge lazily whenever this stream's sender permits that.
@@ -584,12 +616,13 @@ impl StreamCore {
     /// Returns a waiter that completes when the peer has acknowledged `count` messages; `None` if
     /// it already has.
     fn _acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<Option<Py<Waiter>>> {
-        let is_reached = self.state.with(|state| {
-            if count >= state.sent {
-                state.followed = state.sent;
-            }
-            state.acknowledged >= count
+        let (is_first_look, is_reached) = self.state.with(|state| {
+            let is_first_look = count >= state.sent && state.follow();
+            (is_first_look, state.acknowledged >= count)
         });
+        if is_first_look {
+            self.note_follower(py);
+        }
         if is_reached {
             return Ok(None);
         }

@@ -49,11 +49,22 @@ pub(crate) struct State {
     pub(crate) reset: Option<StreamError>,
     /// Whether `failure` has been raised to the application.
     pub(crate) is_failure_raised: bool,
+    /// Whether it has been raised to a task that sends or awaits acknowledgements.
+    pub(crate) has_sender_seen_failure: bool,
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
     /// The value of `sent` when the application last looked for the outcome of its messages: by
     /// reading, or by waiting for the acknowledgement of all.
     pub(crate) followed: u64,
+    /// Whether the application has looked for that outcome since it has finished, or has read the
+    /// stream's failure.
+    pub(crate) is_followed_after_finish: bool,
+    /// The task that has done so. An application thread has none.
+    pub(crate) follower: Option<Py<PyWeakrefReference>>,
+    /// Whether the last read has ended with a message, the stream's end or its failure.
+    pub(crate) has_read_result: bool,
+    /// The number of sent messages for whose acknowledgement the end of the block does not wait.
+    pub(crate) exempt: u64,
     /// Whether a task sends a unit of parts, or waits to.
     pub(crate) has_part_senders: bool,
     pub(crate) reader: Option<u64>,
@@ -61,6 +72,8 @@ pub(crate) struct State {
     /// The stream to which `reader` forwards messages. The reference is weak, because the garbage
     /// collector cannot see it, and two streams may forward to each other.
     pub(crate) sink: Option<Py<PyWeakrefReference>>,
+    /// The stream that this one was last forwarded to, which the sender may inquire about.
+    pub(crate) forwarded_to: Option<Key>,
     pub(crate) target: Option<Box<Target>>,
     pub(crate) laziness: Laziness,
     /// The tasks that wait for acknowledgements, each as the count that it waits for and its token.
@@ -218,11 +231,12 @@ impl State {
 
     /// Returns the error for sending on the stream; `None` if it is still open for sending.
     pub(crate) fn send_error(&mut self) -> Option<StreamError> {
+        self.has_sender_seen_failure |= self.failure.is_some();
         match &self.failure {
             None if self.key.is_none() => Some(StreamError::NotOpen),
             None if self.finished => Some(StreamError::Finished),
             None if self.reset.is_some() => {
-                self.is_failure_raised = true;
+                (self.is_failure_raised, self.has_sender_seen_failure) = (true, true);
                 self.reset.clone()
             }
             _ => self.report_failure(),
@@ -233,17 +247,32 @@ impl State {
     pub(crate) fn acknowledgement_error(&mut self) -> Option<StreamError> {
         let is_complete = self.finished && self.ended && self.acknowledged >= self.sent;
         let left = || StreamError::Reset(FaultCode::Cancelled, Retry::Unknown, UNPROCESSED.into());
+        self.has_sender_seen_failure |= self.failure.is_some();
         (self.report_failure())
             .or(is_complete.then_some(StreamError::Finished))
             .or_else(|| self.peer_left.then(left))
     }
 
-    /// Whether the application has opened this stream and sent messages whose outcome it neither
-    /// knows nor has looked for.
+    /// Whether the application has opened this stream and sent messages whose outcome it does not
+    /// know. Until it finishes, it is enough that any task has looked for that outcome.
     pub(crate) fn is_unconfirmed_upload(&self) -> bool {
         let is_given_up = self.left || matches!(self.failure, Some(StreamError::Closed));
-        self.sent > self.acknowledged.max(self.followed)
-            && !(self.is_served || is_given_up || self.is_failure_raised)
+        let (followed, is_failure_seen) = match self.finished {
+            true => (0, self.has_sender_seen_failure),
+            false => (self.followed, self.is_failure_raised),
+        };
+        self.sent > self.acknowledged.max(self.exempt).max(followed)
+            && !(self.is_served || is_given_up || is_failure_seen)
+    }
+
+    /// Records that the application looks for the outcome of its messages. Returns whether this is
+    /// the first look at a finished upload, whose task must then be recorded.
+    #[inline]
+    pub(crate) fn follow(&mut self) -> bool {
+        self.followed = self.sent;
+        self.finished
+            && !std::mem::replace(&mut self.is_followed_after_finish, true)
+            && self.is_unconfirmed_upload()
     }
 
     /// Returns the stream's failure, if any, and records that the application has seen it.
