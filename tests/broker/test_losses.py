@@ -1,6 +1,7 @@
 """A running subscriber raises when it loses messages or cannot read a partition, and only then."""
 
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
@@ -9,6 +10,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.addresses import own_loopback
 from tests.support.waiting import until
+from ztransport.gateway import open_gateway
 from ztransport.pubsub import publish, subscribe
 from ztransport.pubsub._retries import RetryBudget
 from ztransport.testing import crash
@@ -89,6 +91,35 @@ async def test_a_crash_raises_once_and_a_clean_restart_never(is_direct, is_crash
             await site.restart(is_crash=is_crash)
             site.queue(b"new")
             assert await read_until(jobs, b"new") == [*errors, *[b"new"] * 3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("backlog", "errors"), [(0, 0), (100, 1)])
+async def test_a_restart_of_gateway_and_broker_together_raises_only_with_a_backlog(backlog, errors):
+    async with trio.open_nursery() as nursery, AsyncExitStack() as stack:
+        await (site := Site(nursery)).start()
+        settings = {"cluster": roles.CLUSTER, "node_id": "g", "tls": None, "drain_timeout": 0}
+        gateway = partial(open_gateway, brokers=[site.address], partitions=3, **settings)
+        address, stopping = f"{own_loopback()}:0", trio.Event()
+
+        async def gateways(task_status):
+            async with gateway(address) as first:
+                task_status.started(first.node.address)
+                await stopping.wait()
+            await site.restart()
+            site.queue(b"new")
+            async with gateway(first.node.address):
+                await trio.sleep_forever()
+
+        site.queue(b"old", backlog)
+        client = roles.client(await nursery.start(gateways), stream_window_count=64)
+        peer = await stack.enter_async_context(client)
+        jobs = await stack.enter_async_context(subscribe(peer, "jobs"))
+        await peer.request("epoch", b"")
+        stopping.set()
+        await until(lambda: not peer.is_up)
+        assert (await read_until(jobs, b"new")).count(2) == errors
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow

@@ -188,7 +188,7 @@ class Merge:
     def _reopen_ended(self) -> None:
         while self._ended:
             number = self._ended.pop()
-            is_needed = self.readers[number].needs_stream and number not in self._opening
+            is_needed = self.readers[number].note_end() and number not in self._opening
             if is_needed and self._error is None and not self.is_closed:
                 self._opening.add(number)
                 (stack := self._openings.setdefault(number, ExitStack())).close()

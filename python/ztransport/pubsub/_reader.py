@@ -32,6 +32,8 @@ class Feed:
         self.start, self.epoch = POSITION.unpack_from(first)
         self.offset: int = self.start
         """The offset of the stream's next message."""
+        self.offset_at_end = math.inf
+        """What `offset` was when the stream ended. Any later message was still unread then."""
         self.is_finished = False
         """Whether the client has finished its side of the stream, which unsubscribes."""
         self.may_skip = self.start > 0
@@ -42,6 +44,18 @@ class Feed:
     def has_ended(self) -> bool:
         """Whether nothing more will arrive. Messages may still be unread."""
         return self.stream._is_closed or self.stream.is_peer_finished
+
+    def may_have_missed(self, end: Exception) -> bool:
+        """Whether the broker of an exhausted stream may have had further messages.
+
+        A stopping broker finishes a stream only if it has sent everything. A stopping gateway
+        cannot tell, so a subscriber that had caught up trusts that. An error in every case would
+        end subscribers in a rolling restart that loses nothing.
+        """
+        if not isinstance(end, zt.Error):
+            return False
+        is_planned = refusals.kind(end) is refusals.Kind.GATEWAY_STOPPING
+        return not is_planned or self.offset > self.offset_at_end
 
     def error(self) -> zt.Error | None:
         """Return the error that has ended the stream, even if messages are still unread."""
@@ -92,12 +106,14 @@ class Reader:
         """The stream that was opened last, unless it is exhausted."""
         return self._successors[-1] if self._successors else self.feed
 
-    @property
-    def needs_stream(self) -> bool:
-        """Whether the broker has no subscription of this reader, although it should."""
+    def note_end(self) -> bool:
+        """Record that the newest stream may have ended, and return whether a new one is needed."""
         if (feed := self.newest) is None:
             return not self._has_left
-        return feed.has_ended() and not feed.is_finished
+        if not feed.has_ended() or feed.is_finished:
+            return False
+        feed.offset_at_end = min(feed.offset_at_end, feed.offset)
+        return True
 
     def take(self) -> bytes | None:
         """Return the next message that has arrived, and advance `cursor` past it."""
@@ -158,12 +174,7 @@ class Reader:
             self._source.note_misrouting(end)
         elif not isinstance(end, (StopAsyncIteration, *INTERRUPTED)):
             raise end
-        # A stopping broker finishes a stream only if it has sent everything. A stopping gateway
-        # knows nothing of that, and an error for each would break every rolling restart.
-        is_broken = isinstance(end, zt.Error)
-        if isinstance(end, zt.Error) and refusals.kind(end) is refusals.Kind.GATEWAY_STOPPING:
-            is_broken = False
-        self._broken_epoch = feed.epoch if is_broken else None
+        self._broken_epoch = feed.epoch if feed.may_have_missed(end) else None
         self._source.abandon(feed.stream)
         self.feed = None
 
