@@ -120,7 +120,7 @@ impl Material {
             .map_err(|error| errors::tls(given.py(), &error))
     }
 
-    /// Return a trust file's certificates as DER, whether any lacks its root, warnings and errors.
+    /// Return a trust file's certificates, whether any lacks its root, warnings and errors.
     #[staticmethod]
     fn read_trust(given: &Bound<'_, PyAny>) -> PyResult<TrustFields> {
         let file = ztransport_tls::read_trust(&source(given)?);
