@@ -2,6 +2,8 @@
 
 import asyncio
 import itertools
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -171,6 +173,33 @@ def test_a_crash_is_reported_once_in_the_reading_thread_before_any_message(node,
                 next(jobs)
             on_gap(None)
         assert (take(jobs, 1), gaps) == ([7], [(None, threading.current_thread())])
+
+
+DAEMON = """
+import sys, threading
+import ztransport.sync as zt
+from ztransport.pubsub.sync import subscribe
+
+def read():
+    with subscribe(peer, "jobs") as jobs:
+        for _ in jobs:
+            jobs.acknowledge()
+            is_done.set()
+
+node = zt.open_node(None, cluster=sys.argv[2], node_id="shop", tls=None, drain_timeout=3_600)
+peer, is_done = node.connect(sys.argv[1]), threading.Event()
+threading.Thread(target=read, daemon=True).start()
+is_done.wait()
+"""
+
+
+@pytest.mark.slow
+def test_a_program_exits_at_once_with_the_acknowledgements_of_its_daemon_thread(peer, topics):
+    fill(peer, 1)
+    command = [sys.executable, "-c", DAEMON, peer.address, roles.CLUSTER]
+    ended = subprocess.run(command, capture_output=True, timeout=HANG_SECONDS, check=False)
+    assert (ended.returncode, ended.stderr) == (0, b"")
+    block_until(lambda: not any(map(len, topics)))
 
 
 def test_each_api_refuses_the_peers_of_the_other_before_it_sends(node, peer, topics):

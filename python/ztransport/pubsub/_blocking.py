@@ -13,7 +13,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import islice
 from time import monotonic
@@ -32,6 +32,7 @@ from ztransport.pubsub._deliveries import (
 from ztransport.pubsub._merge import Merge
 from ztransport.pubsub._reader import OnGap
 from ztransport.sync._loop import BackgroundLoop, acquire
+from ztransport.sync._proxy import SharedExitStack
 
 _AHEAD_MAX: Final = 1_000
 
@@ -58,7 +59,7 @@ class ReadAhead:
         if inspect.iscoroutinefunction(on_gap):
             raise zt.ConfigurationError("a blocking subscriber's on_gap must not be an `async def`")
         self._loop, self._on_gap, self._must_acknowledge = loop, on_gap, must_acknowledge
-        self._stack = AsyncExitStack()
+        self._stack = SharedExitStack()
         self.unread: deque[Receipt] = deque()
         self._gaps: deque[int | zt.Rejected | None] = deque()
         """The arguments for ``on_gap``, and the errors for losses. They precede `unread`."""
@@ -74,10 +75,13 @@ class ReadAhead:
         """Subscribe until `close`."""
         on_gap = None if self._on_gap is None else self._gaps.append
         self._merge = await self._stack.enter_async_context(opening(on_gap=on_gap))
+        self._stack.callback(self._flush)
+        # At the interpreter's exit, the node's drain would wait for a daemon thread's subscription.
+        self._loop.open_things.add(self._stack)
+        self._stack.callback(self._loop.open_things.discard, self._stack)
 
     async def close(self) -> None:
         """Send the last acknowledgements, and end the subscription if it has begun."""
-        self._flush()
         await self._stack.aclose()
 
     def fill(self, count_max: int) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, Self
 
 import ztransport as zt
@@ -35,13 +35,18 @@ class Subscriber:
     async def __anext__(self) -> Delivery:
         """Return the next message. A cancelled call consumes none."""
         merge = self._merge
-        if not self._is_exclusive:
-            return (await self._read(1))[0]
-        if self._last is not None or self._outstanding.receipts or merge.turns.is_taken:
+        if self._is_exclusive and (
+            self._last is not None or self._outstanding.receipts or merge.turns.is_taken
+        ):
             self._refuse_read()
-        self._last = delivery = merge.take() or await merge.wait_for_message()
-        if delivery is None:
+        if (delivery := merge.take() or await merge.wait_for_message()) is None:
             raise StopAsyncIteration
+        if self._is_exclusive:
+            self._last = delivery
+        elif self._hold:
+            self._outstanding.add([merge.receipt(delivery)])
+        else:
+            merge.readers[merge.last_number].acknowledge_all()
         return delivery
 
     def batches(self, count_max: int = 1_000) -> AsyncIterator[list[Delivery]]:
@@ -62,9 +67,9 @@ class Subscriber:
                 orders.acknowledge()
         """
         check_count(count_max)
-        return _Batches(self, count_max)
+        return _Batches(self._read_batch, count_max)
 
-    async def _read(self, count_max: int) -> list[Delivery]:
+    async def _read_batch(self, count_max: int) -> list[Delivery]:
         merge = self._merge
         is_busy = self._last is not None or self._outstanding.receipts or merge.turns.is_taken
         if self._is_exclusive and is_busy:
@@ -134,8 +139,8 @@ class Subscriber:
 class _Batches:
     """The iterator of `Subscriber.batches`. A generator would end with its first cancelled read."""
 
-    def __init__(self, subscriber: Subscriber, count_max: int) -> None:
-        self._read, self._count_max = subscriber._read, count_max
+    def __init__(self, read: Callable[[int], Awaitable[list[Delivery]]], count_max: int) -> None:
+        self._read, self._count_max = read, count_max
 
     def __aiter__(self) -> Self:
         return self

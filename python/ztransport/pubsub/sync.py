@@ -24,7 +24,7 @@ from ztransport._buffers import snapshot
 from ztransport.pubsub import _client
 from ztransport.pubsub._blocking import ReadAhead, Subscriber
 from ztransport.pubsub._deliveries import Delivery
-from ztransport.sync._loop import BackgroundLoop, OwnTimeout
+from ztransport.sync._loop import BackgroundLoop, OwnTimeout, retire_if_unused
 from ztransport.sync._proxy import Handle
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
@@ -128,6 +128,7 @@ def subscribe(
         # A forked child leaves its parent's block too. An expired `timeout` must not stop this.
         with suppress(zt.UsedAfterFork), OwnTimeout(None):
             loop.do_close(ahead.close)
+        retire_if_unused(loop)
 
 
 def _unwrap(peer: object) -> tuple[BackgroundLoop, Any]:
