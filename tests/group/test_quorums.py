@@ -101,7 +101,7 @@ async def test_a_request_that_fails_after_the_quorum_counts_against_its_peer(bac
 @every_backend
 @pytest.mark.parametrize("limit", ["pending_calls_max", "pending_bytes_max"])
 async def test_requests_that_wait_for_a_dial_count_against_the_pending_limits(backend, limit):
-    payload, stored = bytes(100_000), []
+    payload = bytes(100_000)
     sizes = {"pending_calls_max": 3, "pending_bytes_max": 3 * len(payload)}
     limits = zt.Limits(message_bytes_max=len(payload), **{limit: sizes[limit]})
     async with (
@@ -114,9 +114,9 @@ async def test_requests_that_wait_for_a_dial_count_against_the_pending_limits(ba
             group = await zt.open_group(client, [quick.address, silent])
             await until(lambda: group.peers)
             for _ in range(3):
-                stored.append(await group.request_all("put", payload, quorum=1, timeout=None))
+                results = await group.request_all("put", payload, quorum=1, timeout=None)
+                assert results == {quick.address: b""}
             refused = (await group.request_all("put", payload, timeout=None))[silent]
-        assert stored == [{quick.address: b""}] * 3
         assert isinstance(refused, zt.Overloaded)
         assert refused.retry_safe
         assert limit in str(refused)
