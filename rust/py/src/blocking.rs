@@ -117,7 +117,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
             return Ok(method.py().None());
         }
         drop(self);
-        waiter.get().unwrap()
+        waiter.get().unwrap(method.py())
     }
 
     /// Calls the Python function `take` until it returns an item. After each empty result, blocks

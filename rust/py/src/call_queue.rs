@@ -3,6 +3,7 @@
 use pyo3::prelude::*;
 
 use crate::blocking::ThreadAccess;
+use crate::gc::{self, Visit, Visited};
 use crate::handlers::message::Message;
 use crate::handlers::outcome::reply_with_error;
 use crate::handlers::threads::{Call, CallQueue};
@@ -84,6 +85,10 @@ impl CallQueue {
     /// Refuse the queued calls, and end the handler threads once they are idle.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.stop(py)
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.engine, &self.shortage, &self.state])
     }
 }
 

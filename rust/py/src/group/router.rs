@@ -4,11 +4,12 @@ use std::mem::take;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString};
-use pyo3::{PyTraverseError, PyVisit, intern};
 
 use crate::convert;
+use crate::gc::{self, Traverse, Visit, Visited};
 use crate::group::choice::{self, CallCounts};
 use crate::peer::handle::PeerHandle;
 use crate::runtime::core::Engine;
@@ -19,6 +20,13 @@ pub(super) type Replica<'py> = Bound<'py, CallCounts>;
 
 /// A tally, a position in it, and that request's reply or error; `None` if it has yet to be sent.
 type Unsettled = (Py<PyAny>, usize, Option<Py<PyAny>>);
+
+impl Traverse for Unsettled {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        let (tally, _, outcome) = self;
+        gc::report(visit, &[tally, outcome])
+    }
+}
 
 /// Starts the calls of a group that need no Python code.
 #[pyclass(frozen, module = "ztransport._ztransport")]
@@ -108,12 +116,27 @@ impl Router {
         self.broadcasts.load(Relaxed)
     }
 
-    #[expect(clippy::needless_pass_by_value, reason = "PyO3 fixes the signature")]
-    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.pool)?;
-        visit.call(&self.replicas)?;
-        visit.call(&self.healthy)?;
-        visit.call(&self.ejected)
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(
+            visit,
+            &[
+                &self.engine,
+                &self.pool,
+                &self.replicas,
+                &self.healthy,
+                &self.ejected,
+                &self.budget,
+                &self.callers,
+                &self.unsettled,
+                &self.changed,
+                &self.idle,
+            ],
+        )
+    }
+
+    /// An unsettled tally refers back to this router.
+    fn __clear__(&self) {
+        self.take_unsettled();
     }
 }
 

@@ -5,6 +5,7 @@ use std::mem::replace;
 use foldhash::HashMap;
 use pyo3::prelude::*;
 
+use crate::gc::{self, Traverse, Visit, Visited};
 use crate::group::choice::CallCounts;
 use crate::peer::handle::PeerHandle;
 
@@ -26,6 +27,15 @@ pub(super) struct Slot {
     pub(super) state: State,
 }
 
+impl Traverse for Slot {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        if let State::Failed(result) | State::Ended(result) = &self.state {
+            visit.call(result)?;
+        }
+        gc::report(visit, &[&self.replica, &self.peer])
+    }
+}
+
 /// Methods return the objects that they replace, which must not be dropped under the mutex.
 #[derive(Default)]
 pub(super) struct Slots {
@@ -38,6 +48,12 @@ pub(super) struct Slots {
     pub(super) outlasts_caller: bool,
     /// The token that wakes the caller.
     pub(super) caller: Option<u64>,
+}
+
+impl Traverse for Slots {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        self.slots.traverse(visit)
+    }
 }
 
 impl Slots {

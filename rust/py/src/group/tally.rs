@@ -13,6 +13,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
 
 use crate::convert;
+use crate::gc::{self, Visit, Visited};
 use crate::group::choice::CallCounts;
 use crate::group::router::{self, Replica, Router};
 use crate::group::slots::{Slots, State};
@@ -256,10 +257,10 @@ impl Tally {
     /// Return a waiter for the decision, the failure of a request, or `notify`.
     fn wait(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
         let engine = self.router.get().engine.bind(py);
-        let sleeper = engine.get().backend().light_sleeper(py)?;
-        let waiter = engine.get().with(py, |core| core.park(engine, sleeper))??;
-        self.slots.lock().caller = Some(waiter.get().token());
-        Ok(waiter)
+        let waiter = Waiter::new(engine, engine.get().backend().light_sleeper(py)?)?;
+        let token = engine.get().with(py, |core| core.park(&waiter))?;
+        self.slots.lock().caller = Some(token);
+        Ok(waiter.unbind())
     }
 
     /// Wake the caller.
@@ -273,6 +274,19 @@ impl Tally {
         if self.stage.swap(LEFT, Relaxed) == RUNNING {
             self.router.get().callers.get().end();
         }
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(
+            visit,
+            &[
+                &self.router,
+                &self.subject,
+                &self.payload,
+                &self.metadata,
+                &self.slots,
+            ],
+        )
     }
 }
 

@@ -7,6 +7,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::gc::{self, Visit, Visited};
 use crate::handlers::task::Step;
 use crate::handlers::watch::Watch;
 use crate::handlers::workers::Worker;
@@ -92,5 +93,19 @@ impl AsyncioTasks {
             self.workers.bind(py).del_item(task)?;
         }
         own.end(py)
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(
+            visit,
+            &[
+                &self.event_loop,
+                &self.work,
+                &self.create_in,
+                &self.current_task,
+                &self.workers,
+                &self.forget,
+            ],
+        )
     }
 }

@@ -11,6 +11,7 @@ use ztransport_proto::event::Metadata;
 use ztransport_proto::flow_control::{Credit, SubscriptionLedger};
 
 use crate::errors;
+use crate::gc::{self, Visit, Visited};
 use crate::handlers::message::{Envelope, Message};
 use crate::peer::handle::PeerHandle;
 use crate::runtime::core::Engine;
@@ -160,6 +161,10 @@ impl Inbox {
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
         self.release(py, due)?;
         self.end(py)
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.engine, &self.subject])
     }
 }
 

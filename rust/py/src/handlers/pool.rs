@@ -26,6 +26,7 @@ use crate::handlers::message::Message;
 use crate::handlers::workers::{
     Expected, Job, JobKey, PendingJob, Worker, cancelled_fault, overloaded_fault, stopped_fault,
 };
+use crate::routing::context::Context;
 use crate::routing::routes::Handler;
 use crate::runtime::Key;
 use crate::runtime::core::{Core, Engine, Waiter};
@@ -43,7 +44,7 @@ const CANCELS_PER_TURN: usize = 64;
 pub(crate) struct Workers {
     pub(crate) scheduler: Scheduler<PendingJob>,
     pub(crate) backlog: Backlog,
-    /// All tasks, by `Worker::slot`.
+    /// All tasks, by `State::slot`.
     tasks: Slab<Py<Worker>>,
     /// The task that runs the handler of each request or stream, so that it can be cancelled.
     running: ByConnection<Py<Worker>>,
@@ -269,22 +270,22 @@ impl Core {
         }
     }
 
-    /// Puts a task to sleep until its node has another handler call. Returns `None`, which ends the
-    /// task, if the node has stopped or has enough idle tasks.
+    /// Puts a task to sleep on a new waiter until its node has another handler call. Returns
+    /// `false`, which ends the task, if the node has stopped or has enough idle tasks.
     pub(crate) fn park_idle(
         &mut self,
         worker: &Bound<'_, Worker>,
-        sleeper: Py<PyAny>,
-    ) -> PyResult<Option<Py<Waiter>>> {
-        let own = worker.get();
-        if (self.node(own.node)).is_none_or(|node| node.routes.is_stopped) {
-            return Ok(None);
+        waiter: &Bound<'_, Waiter>,
+    ) -> bool {
+        if (self.node(worker.get().node)).is_none_or(|node| node.routes.is_stopped) {
+            return false;
         }
         let idle = &mut Workers::of(&mut self.workers).idle;
         if !idle.park(worker, self.waiters.next_token(), &mut self.engine) {
-            return Ok(None);
+            return false;
         }
-        self.park(own.engine.bind(worker.py()), sleeper).map(Some)
+        self.park(waiter);
+        true
     }
 
     /// Wakes the most recently parked idle task of a node, and returns its worker.
@@ -310,11 +311,12 @@ impl Core {
     /// Removes an ended task from the pool, and returns it to be dropped after the engine is
     /// unlocked. If it was woken for a job that it never took, that job waits again.
     pub(crate) fn end_task(&mut self, worker: &Worker) -> Option<Py<Worker>> {
-        if worker.state.lock().expected.take().is_some() {
+        let (slot, expected) = (worker.state).with(|state| (state.slot, state.expected.take()));
+        if expected.is_some() {
             self.workers().scheduler.unassign();
             self.engine.wake();
         }
-        self.workers().tasks.try_remove(worker.slot)
+        self.workers().tasks.try_remove(slot)
     }
 
     /// Sends a `Cancelled` fault for a cancelled request that no task works on. A request holds its
@@ -328,10 +330,10 @@ impl Core {
 
     /// Assigns a new job to a task, or queues or refuses it.
     #[inline]
-    fn schedule(&mut self, engine: &Bound<'_, Engine>, pending: PendingJob) -> PyResult<Step> {
+    fn schedule(&mut self, engine: &Bound<'_, Engine>, pending: PendingJob) -> Step {
         let (node, can_chain) = (pending.job.node(), pending.can_chain());
         if !self.count_handler(node, pending.is_one_way()) {
-            return Ok(Step::Refuse(pending, stopped_fault()));
+            return Step::Refuse(pending, stopped_fault());
         }
         let scheduler = &mut Workers::of(&mut self.workers).scheduler;
         // Once the queue is long, queued calls count like new tasks, so that the engine soon stops
@@ -342,10 +344,8 @@ impl Core {
         }
         let is_alike = |other: &PendingJob| other.job.has_subject_of(engine.py(), &pending.job);
         let found = match scheduler.arrive(&pending, can_chain, is_alike) {
-            Arrival::Refuse => return Ok(Step::Refuse(pending, overloaded_fault())),
-            Arrival::Start => {
-                self.find_task(engine, node, pending.expected(engine), &pending.handler)?
-            }
+            Arrival::Refuse => return Step::Refuse(pending, overloaded_fault()),
+            Arrival::Start => self.find_task(node, pending.expected(engine), &pending.handler),
             Arrival::Wait => Step::Wait,
         };
         let workers = self.workers();
@@ -356,60 +356,48 @@ impl Core {
             Step::Wait => workers.scheduler.queue(pending),
             _ => (workers.scheduler).assign(pending, can_chain, matches!(found, Step::Spawn(..))),
         }
-        Ok(found)
+        found
     }
 
     /// Assigns the next waiting job to a task, if it is due and a task is available.
-    fn schedule_waiting(&mut self, engine: &Bound<'_, Engine>) -> PyResult<Step> {
+    fn schedule_waiting(&mut self, engine: &Bound<'_, Engine>) -> Step {
         self.pause_jobs();
         let workers = self.workers();
         let Some(due) = workers.scheduler.due() else {
-            return Ok(Step::Wait);
+            return Step::Wait;
         };
         if due.key.is_some_and(|key| !workers.wanted.contains(key)) {
             let cancelled = workers.scheduler.remove_due();
-            return Ok(cancelled.map_or(Step::Wait, |job| Step::Refuse(job, cancelled_fault())));
+            return cancelled.map_or(Step::Wait, |job| Step::Refuse(job, cancelled_fault()));
         }
         let (node, expected) = (due.job.node(), due.expected(engine));
         let (handler, can_chain) = (Arc::clone(&due.handler), due.can_chain());
-        let found = self.find_task(engine, node, expected, &handler)?;
+        let found = self.find_task(node, expected, &handler);
         let scheduler = &mut self.workers().scheduler;
         if !matches!(found, Step::Wait)
             && let Some(pending) = scheduler.remove_due()
         {
             scheduler.assign(pending, can_chain, matches!(found, Step::Spawn(..)));
         }
-        Ok(found)
+        found
     }
 
     /// Wakes an idle task or prepares a new one for a job, which must then be assigned. Returns
     /// `Step::Wait` if the budgets of this loop iteration allow neither.
-    fn find_task(
-        &mut self,
-        engine: &Bound<'_, Engine>,
-        node: NodeKey,
-        expected: Expected,
-        handler: &Handler,
-    ) -> PyResult<Step> {
-        let py = engine.py();
+    fn find_task(&mut self, node: NodeKey, expected: Expected, handler: &Handler) -> Step {
         if !self.workers().scheduler.may_wake() {
-            return Ok(Step::Wait);
+            return Step::Wait;
         }
         if expected.context.is_none()
             && let Some(worker) = self.wake_idle(node)
         {
             worker.get().state.lock().expected = Some(expected);
-            return Ok(Step::Woken(worker));
+            return Step::Woken(worker);
         }
         if !self.workers().scheduler.may_spawn() {
-            return Ok(Step::Wait);
+            return Step::Wait;
         }
-        let context = expected.context.as_ref().map(|of| of.clone_ref(py));
-        let slot = self.workers().tasks.vacant_entry();
-        let worker = Py::new(py, Worker::new(engine, node, &handler.context, slot.key()))?;
-        slot.insert(worker.clone_ref(py));
-        worker.get().state.lock().expected = Some(expected);
-        Ok(Step::Spawn(worker, context))
+        Step::Spawn(node, Arc::clone(&handler.context), expected)
     }
 }
 
@@ -452,7 +440,7 @@ pub(crate) fn begin_stream(engine: &Bound<'_, Engine>, pending: PendingJob) -> P
 /// refused with `Overloaded`.
 #[inline]
 pub(crate) fn begin(engine: &Bound<'_, Engine>, pending: PendingJob) -> PyResult<()> {
-    let step = (engine.get()).with(engine.py(), |core| core.schedule(engine, pending))??;
+    let step = (engine.get()).with(engine.py(), |core| core.schedule(engine, pending))?;
     step.take(engine).map(drop)
 }
 
@@ -461,8 +449,9 @@ pub(crate) fn begin(engine: &Bound<'_, Engine>, pending: PendingJob) -> PyResult
 enum Step {
     /// An idle task was woken. All that remains is to drop the reference to its `Worker`.
     Woken(Py<Worker>),
-    /// A task must be created, in the given `contextvars` context or else in a copy of the node's.
-    Spawn(Py<Worker>, Option<Py<PyAny>>),
+    /// A task must be created, in the `contextvars` context that its call expects or else in a copy
+    /// of the node's.
+    Spawn(NodeKey, Arc<Context>, Expected),
     Refuse(PendingJob, Fault),
     Wait,
 }
@@ -474,7 +463,10 @@ impl Step {
     fn take(self, engine: &Bound<'_, Engine>) -> PyResult<bool> {
         match self {
             Step::Woken(_worker) => {}
-            Step::Spawn(worker, context) => spawn(worker.bind(engine.py()), context)?,
+            Step::Spawn(node, context, expected) => {
+                let worker = Bound::new(engine.py(), Worker::new(engine, node, context))?;
+                spawn(&worker, expected)?;
+            }
             Step::Refuse(pending, fault) => pending.refuse(engine.py(), fault)?,
             Step::Wait => return Ok(false),
         }
@@ -482,11 +474,16 @@ impl Step {
     }
 }
 
-/// Creates the Python task for a `Worker`. If the application's task factory raises, the handler
-/// call that the task would have run fails with `HandlerFailure`.
-fn spawn(worker: &Bound<'_, Worker>, context: Option<Py<PyAny>>) -> PyResult<()> {
+/// Adds a new `Worker` to the pool, and creates its Python task. If the application's task factory
+/// raises, the handler call that the task would have run fails with `HandlerFailure`.
+fn spawn(worker: &Bound<'_, Worker>, expected: Expected) -> PyResult<()> {
     let (py, own) = (worker.py(), worker.get());
     let engine = own.engine.get();
+    let context = expected.context.as_ref().map(|of| of.clone_ref(py));
+    let slot = engine.with(py, |core| {
+        core.workers().tasks.insert(worker.clone().unbind())
+    })?;
+    (own.state).with(|state| (state.slot, state.expected) = (slot, Some(expected)));
     let Err(error) = (own.context).start(py, (&engine.backend().spawn, worker, context)) else {
         return Ok(());
     };
@@ -526,7 +523,7 @@ pub(crate) fn end_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
             own.with(py, |core| core.reply_cancelled(key))?;
         }
     }
-    while (own.with(py, |core| core.schedule_waiting(engine))??).take(engine)? {}
+    while (own.with(py, |core| core.schedule_waiting(engine))?).take(engine)? {}
     let (_released, has_more) =
         own.with(py, |core| (core.release_idle(), core.workers().has_more()))?;
     Ok(has_more)

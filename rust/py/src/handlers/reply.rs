@@ -10,6 +10,7 @@ use ztransport_proto::event::Body;
 use crate::convert;
 use crate::errors;
 use crate::faults::{self, Fault};
+use crate::gc::{self, Visit, Visited};
 use crate::peer::handle::PeerHandle;
 use crate::runtime::Key;
 use crate::runtime::core::{Dropped, Engine, in_destructor};
@@ -107,6 +108,10 @@ impl Reply {
     #[getter]
     fn _engine(&self, py: Python<'_>) -> Py<Engine> {
         self.peer_handle.get().engine.clone_ref(py)
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.peer_handle])
     }
 }
 

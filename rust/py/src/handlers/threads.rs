@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use ztransport_engine::ConnectionKey;
 use ztransport_handoff::schedule::{FairQueue, Queued};
 
+use crate::gc::{self, Traverse, Visit, Visited};
 use crate::handlers::drain::abandon;
 use crate::handlers::message::Message;
 use crate::handlers::workers::{JobKey, sender_of, stopped_fault};
@@ -68,6 +69,13 @@ pub(crate) struct State {
     pub(crate) is_closed: bool,
 }
 
+impl Traverse for State {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        (self.calls.iter()).try_for_each(|call| visit.call(&call.function))?;
+        self.idle.traverse(visit)
+    }
+}
+
 /// The queue of a node's calls that wait for a handler thread.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct CallQueue {
@@ -124,6 +132,10 @@ impl InThread {
     fn __call__(&self, message: &Bound<'_, Message>) -> PyResult<()> {
         let py = message.py();
         self.begin(&Bound::new(py, message.get().hand_over(py)?)?)
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.queue, &self.function])
     }
 }
 

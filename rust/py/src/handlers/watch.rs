@@ -10,6 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString, PyType};
 
 use crate::convert;
+use crate::gc::{self, Traverse, Visit, Visited};
 
 const PROBES_MAX: usize = 3;
 /// After this many changed tasks in a row, only one new task in as many is watched. Handlers that
@@ -21,6 +22,15 @@ const STREAK_MAX: u32 = 16;
 enum Probe {
     Attribute(Py<PyString>),
     Function(Py<PyAny>),
+}
+
+impl Traverse for Probe {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        match self {
+            Probe::Attribute(name) => visit.call(name),
+            Probe::Function(function) => visit.call(function),
+        }
+    }
 }
 
 impl Probe {
@@ -92,6 +102,20 @@ impl Watch {
         change.call0()?;
         Ok(snapshot.new_references(task) != 0 || !snapshot.matches(task)?)
     }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(
+            visit,
+            &[
+                &self.kind,
+                &self.probes,
+                &self.unset,
+                &self.dictionary,
+                &self.observer,
+                &self.settle,
+            ],
+        )
+    }
 }
 
 impl Watch {
@@ -122,6 +146,16 @@ pub(super) struct Snapshot {
     results: [Option<Py<PyAny>>; PROBES_MAX],
     /// Finding it is slow, so that waits until the task has passed all other checks.
     dictionary: OnceCell<Py<PyDict>>,
+}
+
+impl Traverse for Snapshot {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        visit.call(&self.watch)?;
+        visit.call(self.dictionary.get())?;
+        self.results
+            .iter()
+            .try_for_each(|result| visit.call(result))
+    }
 }
 
 impl Snapshot {

@@ -14,6 +14,7 @@ use ztransport_handoff::schedule::Queued;
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::faults::{Fault, NOT_STARTED};
+use crate::gc::{self, Traverse, Visit, Visited};
 use crate::handlers::drain::abandon;
 use crate::handlers::message::Message;
 use crate::handlers::watch::{Snapshot, Watch};
@@ -43,7 +44,7 @@ impl JobKey {
 
 /// The operations that the task pool needs from a stream. It is a trait because streams are a
 /// higher layer, which depends on the pool.
-pub(crate) trait StreamJob: Send + Sync {
+pub(crate) trait StreamJob: Send + Sync + Traverse {
     fn key(&self) -> Option<JobKey>;
     fn node(&self) -> NodeKey;
     fn engine(&self) -> &Engine;
@@ -222,8 +223,16 @@ pub(crate) struct Expected {
     pub(crate) context: Option<Py<PyAny>>,
 }
 
+impl Traverse for Expected {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        gc::report(visit, &[&self.context])
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct State {
+    /// The task's index in the pool.
+    pub(crate) slot: usize,
     pub(crate) job: Option<Job>,
     pub(crate) expected: Option<Expected>,
     pub(crate) has_ended: bool,
@@ -234,6 +243,15 @@ pub(crate) struct State {
     pub(crate) is_stopped: bool,
     /// The request or stream whose cancellation has cancelled this task.
     pub(crate) cancelled_job: Option<JobKey>,
+}
+
+impl Traverse for State {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        if let Some(Job::Stream(stream)) = &self.job {
+            stream.traverse(visit)?;
+        }
+        gc::report(visit, &[&self.expected, &self.scope])
+    }
 }
 
 /// Where a task is in its loop.
@@ -253,6 +271,18 @@ pub(super) enum Phase {
     Ended,
 }
 
+impl Traverse for Phase {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        match self {
+            Phase::New(watch) => watch.traverse(visit),
+            Phase::Running(object) | Phase::Settling(object) | Phase::Switching(_, object) => {
+                visit.call(object)
+            }
+            Phase::Idle(_) | Phase::Ended => Ok(()),
+        }
+    }
+}
+
 /// The part of a task's state that only the task itself uses, so that Python code may run while it
 /// is locked.
 #[derive(Default)]
@@ -263,6 +293,15 @@ pub(super) struct Progress {
     pub(super) snapshot: Option<Snapshot>,
     /// The context that a Trio task was last given. A handler can assign it another.
     pub(super) context: Option<Py<PyAny>>,
+}
+
+impl Traverse for Progress {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        gc::report(
+            visit,
+            &[&self.phase, &self.task, &self.snapshot, &self.context],
+        )
+    }
 }
 
 impl Progress {
@@ -278,24 +317,22 @@ pub(crate) struct Worker {
     pub(crate) node: NodeKey,
     /// The node's `contextvars` context. The task starts with a copy of it.
     pub(crate) context: Arc<Context>,
-    /// The task's index in the pool.
-    pub(crate) slot: usize,
     pub(crate) state: Guarded<State>,
     progress: TryLock<Progress>,
 }
 
+impl Traverse for Worker {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        gc::report(visit, &[&self.engine, &self.state, &self.progress])
+    }
+}
+
 impl Worker {
-    pub(crate) fn new(
-        engine: &Bound<'_, Engine>,
-        node: NodeKey,
-        context: &Arc<Context>,
-        slot: usize,
-    ) -> Worker {
+    pub(crate) fn new(engine: &Bound<'_, Engine>, node: NodeKey, context: Arc<Context>) -> Worker {
         Worker {
             engine: engine.clone().unbind(),
             node,
-            context: Arc::clone(context),
-            slot,
+            context,
             state: Guarded::default(),
             progress: TryLock::new(Progress {
                 phase: Phase::New(None),

@@ -12,6 +12,7 @@ use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal};
 use ztransport_proto::fault::Retry;
 use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
+use crate::gc::{self, Visit, Visited};
 use crate::peer::reply;
 use crate::runtime::core::{Dropped, Engine, in_destructor};
 use crate::runtime::guarded::Guarded;
@@ -59,6 +60,10 @@ impl PeerRef {
                 core.engine.resolved(self.peer, answer);
             }
         })
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.engine])
     }
 }
 

@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 use ztransport_proto::fault::Retry;
 
 use crate::errors;
+use crate::gc::{self, Visit, Visited};
 use crate::peer::handle::PeerHandle;
 use crate::runtime::core::{Core, Engine};
 use crate::runtime::senders::Flow;
@@ -82,6 +83,10 @@ impl Ticket {
             Flow::Opening(..) | Flow::Stream(_) => "stream",
         };
         Ok(peer_handle.annotate(py, error, kind, &self.subject))
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.peer_handle])
     }
 }
 

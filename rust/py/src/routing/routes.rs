@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyString;
 
 use crate::convert;
+use crate::gc::{self, Visit, Visited};
 use crate::routing::context::{Context, Loan};
 
 /// The prefix of the subjects that ztransport reserves for itself.
@@ -62,6 +63,10 @@ impl Awaited {
     fn __call__(&self, py: Python<'_>, _message: &Bound<'_, PyAny>) -> Py<PyAny> {
         self.1.store(true, Ordering::Relaxed);
         self.0.clone_ref(py)
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.0])
     }
 }
 

@@ -26,6 +26,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use ztransport_handoff::{self as handoff, Descriptors, Wakeups, this_thread};
 
+use crate::gc::{self, Traverse, Visit, Visited};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::loop_lock::LoopLock;
 
@@ -40,6 +41,12 @@ pub(crate) struct ApplicationThreads {
     /// Futures whose waiters were resumed by application threads. Only the event loop's thread may
     /// complete them.
     futures: Guarded<Vec<Py<PyAny>>>,
+}
+
+impl Traverse for ApplicationThreads {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        gc::report(visit, &[&self.lock, &self.futures])
+    }
 }
 
 impl ApplicationThreads {

@@ -8,12 +8,20 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use pyo3::prelude::*;
 use pyo3::types::PySet;
 
+use crate::gc::{self, Traverse, Visit, Visited};
+
 pub(crate) struct GilCheck {
     /// Without claims, no thread waits for the GIL.
     claims: Py<PySet>,
     /// Returns how many turns may skip the next call.
     check: Py<PyAny>,
     skips: AtomicU32,
+}
+
+impl Traverse for GilCheck {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        gc::report(visit, &[&self.claims, &self.check])
+    }
 }
 
 impl GilCheck {

@@ -3,16 +3,23 @@
 use std::mem::replace;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString};
-use pyo3::{PyTraverseError, PyVisit, intern};
 
+use crate::gc::{self, Traverse, Visit, Visited};
 use crate::runtime::guarded::Guarded;
 
 /// The callback that resumes a task, and that task's context.
 pub(super) struct Step {
     pub(super) callback: Py<PyAny>,
     pub(super) context: Py<PyAny>,
+}
+
+impl Traverse for Step {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        gc::report(visit, &[&self.callback, &self.context])
+    }
 }
 
 impl Step {
@@ -36,6 +43,16 @@ enum State {
     Done,
     /// A real future has taken over.
     Real(Py<PyAny>),
+}
+
+impl Traverse for State {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        match self {
+            State::Awaited(step) => step.traverse(visit),
+            State::Real(future) => visit.call(future),
+            State::New | State::Done => Ok(()),
+        }
+    }
 }
 
 /// Implements as much of a future as a waiting task needs. Any other use, such as cancelling it,
@@ -109,14 +126,8 @@ impl LightFuture {
         Ok(self.real(py)?.get_type().into_any())
     }
 
-    #[expect(clippy::needless_pass_by_value, reason = "PyO3 sets the signature")]
-    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.get_loop)?;
-        match self.state.try_lock().as_deref() {
-            Some(State::Awaited(step)) => visit.call(&step.callback).and(visit.call(&step.context)),
-            Some(State::Real(future)) => visit.call(future),
-            _ => Ok(()),
-        }
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.get_loop, &self.state])
     }
 }
 

@@ -2,6 +2,7 @@
 
 use pyo3::prelude::*;
 
+use crate::gc::{self, Visit, Visited};
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 
@@ -34,5 +35,9 @@ impl Notifier {
         self.engine
             .get()
             .with(py, |core| core.wake(self.waiting.lock().drain(..)))
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.engine])
     }
 }

@@ -9,6 +9,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::gc::{self, Visit, Visited};
 use crate::runtime::guarded::Guarded;
 
 /// Suspends and resumes the tasks of one Trio run without running Python code.
@@ -87,6 +88,19 @@ impl TrioTasks {
     #[staticmethod]
     fn deadline(task: &Bound<'_, PyAny>) -> PyResult<f64> {
         deadline(cancel_status(task)?)
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(
+            visit,
+            &[
+                &self.run_context,
+                &self.enqueue,
+                &self.hooks,
+                &self.trap,
+                &self.trap_fields,
+            ],
+        )
     }
 }
 

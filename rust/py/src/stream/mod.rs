@@ -25,6 +25,7 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors;
 use crate::faults;
+use crate::gc::{self, Visit, Visited};
 use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::peer::ticket::Ticket;
@@ -741,6 +742,13 @@ impl StreamCore {
 
     fn __repr__(&self, py: Python<'_>) -> String {
         format!("<Stream {:?}>", self.subject.bind(py).to_string())
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(
+            visit,
+            &[&self.peer_handle, &self.subject, &self.payload, &self.state],
+        )
     }
 }
 

@@ -15,6 +15,7 @@ use ztransport_proto::time::Time;
 
 use crate::errors;
 use crate::faults::NOT_STARTED;
+use crate::gc::{self, Traverse, Visit, Visited};
 use crate::handlers::workers::JobKey;
 use crate::peer::handle::PeerHandle;
 use crate::peer::reply::ResponseMetadata;
@@ -69,8 +70,8 @@ pub(crate) struct State {
     pub(crate) has_part_senders: bool,
     pub(crate) reader: Option<u64>,
     pub(crate) readable_report: Option<Box<ReadableReport>>,
-    /// The stream to which `reader` forwards messages. The reference is weak, because the garbage
-    /// collector cannot see it, and two streams may forward to each other.
+    /// The stream to which `reader` forwards messages. The reference is weak, because two streams
+    /// may forward to each other.
     pub(crate) sink: Option<Py<PyWeakrefReference>>,
     /// The stream that this one was last forwarded to, which the sender may inquire about.
     pub(crate) forwarded_to: Option<Key>,
@@ -91,6 +92,19 @@ pub(crate) struct ReadableReport {
     pub(crate) ready: Py<PyAny>,
     pub(crate) number: u64,
     pub(crate) notifier: Py<Notifier>,
+}
+
+impl Traverse for State {
+    fn traverse(&self, visit: &Visit<'_>) -> Visited {
+        visit.call(self.target.as_ref().map(|target| &target.buffer))?;
+        visit.call(
+            self.outbound
+                .as_ref()
+                .and_then(|call| call.moved_to.as_ref()),
+        )?;
+        visit.call(self.end_report.as_ref().map(|(ended, _)| ended))?;
+        gc::report(visit, &[&self.sink, &self.openers])
+    }
 }
 
 /// A buffer that a reader has lent for the messages that arrive during one wait.

@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use pyo3::intern;
 use pyo3::prelude::*;
+
+use crate::gc::{self, Visit, Visited};
 use pyo3::types::PyList;
 
 /// The longest wait, as in Trio.
@@ -38,6 +40,19 @@ impl TrioSchedule {
             instruments,
             current_time,
         })
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(
+            visit,
+            &[
+                &self.run_queue,
+                &self.waiting_for_idle,
+                &self.deadlines,
+                &self.instruments,
+                &self.current_time,
+            ],
+        )
     }
 }
 

@@ -11,6 +11,7 @@ use pyo3::panic::PanicException;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
+use crate::gc::{self, Outcome, Visit, Visited};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::trio::{cancel_status, is_cancelled};
 
@@ -66,12 +67,27 @@ impl TrioSteps {
         let is_concluded = match resume(&task) {
             Ok(trap) if self.conclude(&task, &trap)? => true,
             outcome => {
-                let kept = Guarded::new(Some(outcome.map(Bound::unbind)));
+                let kept = Guarded::new(Some(Outcome::of(py, outcome.map(Bound::unbind))));
                 (self.hand_over).call1(py, (&self.runner, &task, StepOutcome(kept)))?;
                 false
             }
         };
         context.setattr(current, owner).map(|()| is_concluded)
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(
+            visit,
+            &[
+                &self.runner,
+                &self.run_queue,
+                &self.run_context,
+                &self.instruments,
+                &self.sleep,
+                &self.checkpoint,
+                &self.hand_over,
+            ],
+        )
     }
 }
 
@@ -116,7 +132,7 @@ impl TrioSteps {
 /// What a step has yielded or raised. A Python function that raised it again would add a frame to
 /// its traceback.
 #[pyclass(frozen, module = "ztransport._ztransport")]
-struct StepOutcome(Guarded<Option<PyResult<Py<PyAny>>>>);
+struct StepOutcome(Guarded<Option<Outcome>>);
 
 #[pymethods]
 impl StepOutcome {
@@ -124,7 +140,12 @@ impl StepOutcome {
     fn __call__(&self, first: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
         first.call0()?;
         let taken = self.0.with(Option::take);
+        let taken = taken.map(|outcome| outcome.into_result(first.py()));
         taken.unwrap_or_else(|| Err(PyRuntimeError::new_err("this outcome was used before")))
+    }
+
+    fn __traverse__(&self, visit: Visit<'_>) -> Visited {
+        gc::traverse(visit, &[&self.0])
     }
 }
 
