@@ -5,8 +5,8 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from types import BuiltinMethodType, NoneType
-from typing import Any, Final
+from types import BuiltinMethodType
+from typing import Any
 
 import ztransport as awaited
 from ztransport._buffers import listed
@@ -21,16 +21,13 @@ from ztransport.sync._loop import OwnTimeout, time_left
 from ztransport.sync._proxy import Block, Handle, untraced
 from ztransport.sync._stream import Pairs, StreamMethods
 
-_PLAIN: Final = frozenset({NoneType, bytes, bytearray, str, dict, awaited.Peer})
-
 
 def _at_once(engine: Engine, method: Callable[..., Any], *arguments: object) -> Any:
     """Call a method of the extension from this thread; `NotImplemented` if the loop must do it.
 
-    It must if tracing has replaced the method, or if an argument could run Python code.
+    It must if tracing has replaced the method with Python code.
     """
-    is_plain = type(method) is BuiltinMethodType and _PLAIN.issuperset(map(type, arguments))
-    return engine.call(method, *arguments) if is_plain else NotImplemented
+    return engine.call(method, *arguments) if type(method) is BuiltinMethodType else NotImplemented
 
 
 @public("ztransport.sync")

@@ -11,10 +11,10 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
-from typing import Any, Final, Self, TypeVar, overload
+from typing import Any, Self, TypeVar, overload
 
 import ztransport as awaited
-from ztransport._buffers import byte_buffer, checked_view, listed
+from ztransport._buffers import listed
 from ztransport._core import parts as _parts
 from ztransport._core.parts import PARTS_BYTES_MAX, Unit
 from ztransport._errors import DeadlineExceeded, Error, LimitExceeded, WouldBlock
@@ -29,21 +29,6 @@ from ztransport.sync._reading import Iterating, Reading, Source, take_in_loop
 Pairs = Iterable[tuple[str, bytes]]
 
 Item = TypeVar("Item")
-
-_PLAIN: Final = frozenset({bytes, bytearray})
-"""The payloads that the engine reads without running Python code, besides views of bytes."""
-
-
-def _plain(payload: Payload) -> Payload:
-    """Return a payload, or a view of it, that the engine reads without running Python code."""
-    if type(payload) in _PLAIN:
-        return payload
-    view = checked_view(payload)
-    return view if view.format == "B" and view.ndim else byte_buffer(payload)
-
-
-def _are_plain(payloads: Iterable[object]) -> bool:
-    return _PLAIN.issuperset(map(type, payloads))
 
 
 class _NotWhole(Exception):
@@ -102,11 +87,6 @@ class StreamMethods(Block[awaited.Stream]):
         """Call a native method that never waits."""
         if self._engine.call(native, *arguments) is NotImplemented:
             self._loop.do(native, *arguments)
-
-    def _set_pairs(self, native: Callable[..., None], pairs: Metadata | Pairs) -> None:
-        is_plain = type(pairs) is dict and _are_plain(pairs.values())
-        if not is_plain or self._engine.call(native, pairs) is NotImplemented:
-            self._loop.call(native, pairs)
 
     @property
     def _opened(self) -> awaited.Stream:
@@ -216,7 +196,7 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             NotSupported: The caller is not a gRPC client, or HTTP/2 cannot carry a name or a value.
         """
-        self._set_pairs(self._inner.set_headers, headers)
+        self._loop.call_native(self._engine, self._inner.set_headers, headers)
 
     def set_trailers(self, trailers: Metadata | Pairs) -> None:
         """Set the trailers that a gRPC client gets after the last message.
@@ -227,7 +207,7 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             NotSupported: As for `set_headers`.
         """
-        self._set_pairs(self._inner.set_trailers, trailers)
+        self._loop.call_native(self._engine, self._inner.set_trailers, trailers)
 
     def send_headers(self, headers: Metadata | Pairs = ()) -> None:
         """Send these headers, and any that were set before, to a gRPC client now.
@@ -238,7 +218,7 @@ class StreamMethods(Block[awaited.Stream]):
         Raises:
             NotSupported: As for `set_headers`.
         """
-        self._set_pairs(self._inner.send_headers, headers)
+        self._loop.call_native(self._engine, self._inner.send_headers, headers)
 
     def set_compression(self, encoding: str | None) -> None:
         """Compress messages, if the gRPC client accepts that. Call it before the headers are sent.
@@ -371,10 +351,7 @@ class StreamMethods(Block[awaited.Stream]):
         if not (inner._is_opened or self._open_directly()):
             with nullcontext() if timeout is None else time_limit(max(timeout, 0.0)):
                 self._loop.do(inner._enter, may_yield=False)
-        if (
-            self._engine.call(inner._send, payload if type(payload) is bytes else _plain(payload))
-            is not True
-        ):
+        if self._engine.call(inner._send, payload) is not True:
             with OwnTimeout(timeout) as left:
                 self._loop.do(inner.send, payload, timeout=left)
 
@@ -390,9 +367,7 @@ class StreamMethods(Block[awaited.Stream]):
             Error: As for `send`.
         """
         inner, items = self._opened, listed(payloads)
-        sent = (
-            self._engine.call(inner._send_many, items, 0) if _are_plain(items) else NotImplemented
-        )
+        sent = self._engine.call(inner._send_many, items, 0)
         if sent is NotImplemented:
             self._loop.do(inner.send_many, items)
         elif sent < len(items):
@@ -495,7 +470,7 @@ class StreamMethods(Block[awaited.Stream]):
         """
         if not self._open_nowait():
             raise WouldBlock("the stream has no connection or credit to open: call wait_room")
-        self._do(self._inner.send_nowait, _plain(payload))
+        self._do(self._inner.send_nowait, payload)
 
     def send_many_nowait(self, payloads: Sequence[Payload]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
@@ -510,9 +485,7 @@ class StreamMethods(Block[awaited.Stream]):
         """
         if not self._open_nowait():
             return 0
-        send, items = self._inner.send_many_nowait, listed(payloads)
-        sent: int = self._engine.call(send, items) if _are_plain(items) else NotImplemented
-        return self._loop.call(send, items) if sent is NotImplemented else sent
+        return self._loop.call_native(self._engine, self._inner.send_many_nowait, listed(payloads))
 
     def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""

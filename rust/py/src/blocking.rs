@@ -6,8 +6,9 @@
 //! polls the engine in place of the loop, and so reads its own reply.
 //! `runtime::application_threads` describes the wake-up protocol.
 //!
-//! Signal handlers run only between two such waits, while the lock is free and the loop polls
-//! again. They may therefore raise an exception or call the engine.
+//! Signal handlers run between two such waits, or in Python code that runs `unlocked`. In both
+//! cases the lock is free and the loop polls again. They may therefore raise an exception or call
+//! the engine.
 
 use std::time::{Duration, Instant};
 
@@ -81,7 +82,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
             application_threads,
             polling: None,
             may_get_signals: true,
-            held: Some(application_threads.lock().enter(engine.py())),
+            held: Some(application_threads.enter(engine.py())),
         })
     }
 
@@ -145,7 +146,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
 
     pub(crate) fn hold(&mut self) {
         if self.held.is_none() {
-            self.held = Some(self.application_threads.lock().enter(self.engine.py()));
+            self.held = Some(self.application_threads.enter(self.engine.py()));
         }
     }
 
@@ -191,7 +192,8 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
             let left = end.map(|end| end.saturating_duration_since(now));
             if left != Some(Duration::ZERO) && self.block(sleeper, left)? {
                 self.hold();
-                if !dispatch::application_thread_turn(self.engine)? {
+                let turn = || dispatch::application_thread_turn(self.engine);
+                if !self.application_threads.in_turn(turn)? {
                     self.polling = None;
                     self.application_threads.wake_loop();
                 }

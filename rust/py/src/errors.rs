@@ -2,6 +2,7 @@
 //!
 //! The exception classes are defined in `ztransport._errors`. This module chooses among them.
 
+use pyo3::call::PyCallArgs;
 use pyo3::exceptions::PyTimeoutError;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -10,6 +11,8 @@ use pyo3::types::{PyList, PyModule};
 use ztransport_engine::{Failure, FailureKind, Refusal};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_tls::ErrorKind;
+
+use crate::unlocked::unlocked;
 
 static CLASSES: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
 
@@ -23,13 +26,13 @@ pub(crate) fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyA
 /// Creates an exception of the named class. `retry` says whether the failed call is safe to retry;
 /// with `None`, the class's default applies.
 pub(crate) fn error(py: Python<'_>, name: &str, text: &str, retry: Option<Retry>) -> PyErr {
-    let made = class(py, name).and_then(|class| class.call1((text, retry.map(retry_name))));
-    of_library(made)
+    create(py, name, (text, retry.map(retry_name)))
 }
 
-/// Marks a new exception as raised by the library rather than by the application. Its constructor
-/// cannot detect that, because it sees only the calling Python frame.
-fn of_library(made: PyResult<Bound<'_, PyAny>>) -> PyErr {
+/// Creates an exception, and marks it as raised by the library rather than by the application. Its
+/// constructor cannot detect that, because it sees only the calling Python frame.
+fn create<'py>(py: Python<'py>, name: &str, arguments: impl PyCallArgs<'py>) -> PyErr {
+    let made = unlocked(py, || class(py, name)?.call1(arguments));
     let marked = made.and_then(|made| {
         made.setattr(intern!(made.py(), "_is_deliberate"), false)?;
         Ok(made)
@@ -278,9 +281,7 @@ fn fault_remedy(code: FaultCode) -> &'static str {
 
 fn rejected(py: Python<'_>, wire: u16, retry: Retry, text: &str) -> PyErr {
     let code = wire - FaultCode::REJECTED_MIN;
-    let made =
-        class(py, "Rejected").and_then(|class| class.call1((code, text, Some(retry_name(retry)))));
-    of_library(made)
+    create(py, "Rejected", (code, text, Some(retry_name(retry))))
 }
 
 pub(crate) fn expired(py: Python<'_>) -> PyErr {

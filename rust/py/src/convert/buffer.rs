@@ -7,7 +7,10 @@ use bytes::Bytes;
 use pyo3::buffer::PyBuffer;
 use pyo3::intern;
 use pyo3::prelude::*;
+use pyo3::types::PyByteArray;
 use ztransport_proto::event::DeferredBytes;
+
+use crate::unlocked::unlocked;
 
 /// A Python buffer that is copied lazily, when its bytes are first read.
 ///
@@ -27,7 +30,11 @@ impl<'py> Buffer<'py> {
     /// contiguous.
     #[cold]
     pub(crate) fn of(object: &Bound<'py, PyAny>, key: Option<&str>) -> PyResult<Buffer<'py>> {
-        let view = PyBuffer::get(object).or_else(|_| PyBuffer::get(&as_bytes(object, key)?))?;
+        let acquire = || PyBuffer::get(object).or_else(|_| PyBuffer::get(&as_bytes(object, key)?));
+        let view = match object.is_exact_instance_of::<PyByteArray>() {
+            true => acquire()?,
+            false => unlocked(object.py(), acquire)?,
+        };
         Ok(Buffer {
             py: object.py(),
             view,

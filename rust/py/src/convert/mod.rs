@@ -11,13 +11,14 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyByteArray, PyBytes, PyDict, PyList, PyMapping, PySlice, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyList, PyMapping, PySlice, PyString, PyTuple};
 use ztransport_proto::event::Body;
 use ztransport_proto::limits::SUBJECT_NAME_BYTES_MAX;
 use ztransport_proto::metadata;
 
 use self::buffer::Buffer;
 use crate::errors;
+use crate::unlocked::unlocked;
 
 /// `bytes` payloads up to this size are copied into the connection's output during the call. Larger
 /// ones are not copied: the engine keeps a reference to the Python object.
@@ -92,6 +93,10 @@ fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         // A copy, because a value's `__buffer__` or another thread could change the dictionary.
         return encode(pairs.copy()?.into_iter().map(Ok));
     }
+    unlocked(mapping.py(), || block_of_mapping(mapping))
+}
+
+fn block_of_mapping(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
     let Ok(pairs) = mapping.cast::<PyMapping>() else {
         let text = format!(
             "metadata must be a mapping of str to bytes, not {}",
@@ -104,13 +109,15 @@ fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
 
 /// Encodes gRPC headers as a metadata block. They are a mapping, or pairs that may repeat a name.
 pub(crate) fn header_block(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-    // Lists are recognised first, because the test for a mapping runs Python code.
-    if !pairs.is_exact_instance_of::<PyList>()
-        && let Ok(mapping) = pairs.cast::<PyMapping>()
-    {
-        return block_of(mapping.items()?.as_any());
-    }
-    block_of(pairs)
+    unlocked(pairs.py(), || {
+        // Lists are recognised first, because the test for a mapping is slow.
+        if !pairs.is_exact_instance_of::<PyList>()
+            && let Ok(mapping) = pairs.cast::<PyMapping>()
+        {
+            return block_of(mapping.items()?.as_any());
+        }
+        block_of(pairs)
+    })
 }
 
 fn block_of(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
@@ -226,21 +233,6 @@ pub(crate) fn check_subject(py: Python<'_>, name: &str) -> PyResult<()> {
     let length = name.len();
     let text = format!("a subject must have 1 to {SUBJECT_NAME_BYTES_MAX} bytes, not {length}");
     Err(errors::configuration(py, &text))
-}
-
-/// Whether a payload can be read without running Python code.
-#[inline]
-pub(crate) fn is_plain(payload: &Bound<'_, PyAny>) -> bool {
-    payload.is_instance_of::<PyBytes>() || payload.is_exact_instance_of::<PyByteArray>()
-}
-
-/// Whether metadata can be read without running Python code.
-#[inline]
-pub(crate) fn is_plain_metadata(metadata: Option<&Bound<'_, PyAny>>) -> bool {
-    metadata.is_none_or(|metadata| {
-        let pairs = metadata.cast_exact::<PyDict>();
-        pairs.is_ok_and(|pairs| pairs.values().iter().all(|value| is_plain(&value)))
-    })
 }
 
 /// Converts a timeout in seconds to a duration of at least 1 ms; `None` if it can never pass.

@@ -83,10 +83,8 @@ impl Router {
         metadata: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<bool> {
         let py = payload.py();
+        let block = self.prepare(subject, payload, metadata)?;
         let Some((replica, peer)) = self.choose(py, key_hash)? else {
-            return Ok(false);
-        };
-        let Some(block) = self.prepare(subject, payload, metadata)? else {
             return Ok(false);
         };
         let is_sent = self.offer(&replica, peer.get(), subject, payload, &block)?;
@@ -169,23 +167,19 @@ impl Router {
         key_hash.map_or_else(|| choice::rotate(self.healthy.bind(py)), |_| Ok(()))
     }
 
-    /// Checks a call's arguments, and encodes its metadata. Returns `None` if they need Python code
-    /// and this is an application thread.
+    /// Checks a call's arguments, and encodes its metadata. That may release the loop lock, so it
+    /// must precede the choice of a replica.
     pub(super) fn prepare(
         &self,
         subject: &str,
         payload: &Bound<'_, PyAny>,
         metadata: Option<&Bound<'_, PyAny>>,
-    ) -> PyResult<Option<Vec<u8>>> {
-        let is_plain = convert::is_plain(payload) && convert::is_plain_metadata(metadata);
-        if !is_plain && self.engine.get().is_application_thread() {
-            return Ok(None);
-        }
+    ) -> PyResult<Vec<u8>> {
         convert::check_subject(payload.py(), subject)?;
         convert::deferred_body(payload, &mut None)?;
         match metadata {
-            Some(pairs) if self.is_grpc => convert::header_block(pairs).map(Some),
-            _ => convert::metadata_block(metadata).map(Some),
+            Some(pairs) if self.is_grpc => convert::header_block(pairs),
+            _ => convert::metadata_block(metadata),
         }
     }
 

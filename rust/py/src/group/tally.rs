@@ -81,6 +81,7 @@ impl Tally {
     fn request(slf: &Bound<'_, Self>, key_hash: Option<u64>) -> PyResult<Option<Py<Waiter>>> {
         let (py, own) = (slf.py(), slf.get());
         let router = own.router.get();
+        let block = own.prepare(py)?;
         let Some((replica, peer)) = router.choose(py, key_hash)? else {
             return Ok(None);
         };
@@ -88,9 +89,6 @@ impl Tally {
         if is_steered || own.timeout.is_some_and(f64::is_nan) {
             return Ok(None);
         }
-        let Some(block) = own.prepare(py)? else {
-            return Ok(None);
-        };
         let Some(token) = Tally::ask(slf, None, &replica, peer.get(), own.timeout, &block)? else {
             return Ok(None);
         };
@@ -324,7 +322,7 @@ impl Tally {
         self.slots.lock().slots[position].replica.bind(py).clone()
     }
 
-    fn prepare(&self, py: Python<'_>) -> PyResult<Option<Vec<u8>>> {
+    fn prepare(&self, py: Python<'_>) -> PyResult<Vec<u8>> {
         let metadata = self.metadata.as_ref().map(|metadata| metadata.bind(py));
         (self.router.get()).prepare(self.subject.to_str(py)?, self.payload.bind(py), metadata)
     }
@@ -337,13 +335,10 @@ impl Tally {
 
     /// Gives each replica a slot, and returns the encoded metadata; `None` if the call cannot begin.
     fn begin_broadcast(&self, py: Python<'_>) -> PyResult<Option<Vec<u8>>> {
-        let router = self.router.get();
+        let (router, block) = (self.router.get(), self.prepare(py)?);
         if !router.is_ready(py)? {
             return Ok(None);
         }
-        let Some(block) = self.prepare(py)? else {
-            return Ok(None);
-        };
         for (_, replica) in router.replicas.bind(py) {
             let replica = replica.cast_into::<CallCounts>()?.unbind();
             self.slots.lock().add(replica, None);

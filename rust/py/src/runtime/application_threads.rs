@@ -19,25 +19,41 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use ztransport_handoff::{self as handoff, Descriptors, Wakeups, this_thread};
+use ztransport_handoff::{self as handoff, Descriptors, Events, Wakeups, this_thread};
 
 use crate::gc::{self, Traverse, Visit, Visited};
+use crate::runtime::forks;
 use crate::runtime::guarded::Guarded;
-use crate::runtime::loop_lock::LoopLock;
+use crate::runtime::loop_lock::{LoopGuard, LoopLock};
+use crate::unlocked::{self, Releasable};
 
 /// The exclusive right of an application thread to poll the engine's descriptor in place of the
 /// event loop.
-pub(crate) type Polling<'a> = handoff::Polling<'a, AtomicU32, Descriptors>;
+pub(crate) struct Polling<'a> {
+    right: handoff::Polling<'a, AtomicU32, Descriptors>,
+    poller: &'a AtomicUsize,
+}
+
+impl Drop for Polling<'_> {
+    fn drop(&mut self) {
+        self.poller.store(0, Relaxed);
+    }
+}
 
 /// The state that an event loop shares with the application threads that use its engine.
 pub(crate) struct ApplicationThreads {
     lock: Py<LoopLock>,
     wakeups: Wakeups<AtomicU32, Descriptors>,
+    /// The thread that has the right of [`Polling`], or 0.
+    poller: AtomicUsize,
+    /// Whether the lock's holder is delivering events, so that it must keep the lock.
+    is_in_turn: AtomicBool,
+    this: Weak<ApplicationThreads>,
     /// Futures whose waiters were resumed by application threads. Only the event loop's thread may
     /// complete them.
     futures: Guarded<Vec<Py<PyAny>>>,
@@ -50,12 +66,35 @@ impl Traverse for ApplicationThreads {
 }
 
 impl ApplicationThreads {
-    pub(crate) fn new(lock: Py<LoopLock>, engine: Arc<OwnedFd>) -> io::Result<ApplicationThreads> {
-        Ok(ApplicationThreads {
+    pub(crate) fn new(
+        lock: Py<LoopLock>,
+        engine: Arc<OwnedFd>,
+    ) -> io::Result<Arc<ApplicationThreads>> {
+        let wakeups = Wakeups::new(Descriptors::new(engine)?);
+        Ok(Arc::new_cyclic(|this| ApplicationThreads {
             lock,
-            wakeups: Wakeups::new(Descriptors::new(engine)?),
+            wakeups,
+            poller: AtomicUsize::new(0),
+            is_in_turn: AtomicBool::new(false),
+            this: Weak::clone(this),
             futures: Guarded::default(),
-        })
+        }))
+    }
+
+    /// Takes the loop lock for an application thread.
+    #[inline]
+    pub(crate) fn enter(&self, py: Python<'_>) -> LoopGuard<'_> {
+        unlocked::note_lock(&self.this);
+        self.lock().enter(py)
+    }
+
+    /// Runs a turn in the thread that holds the lock. A finalizer that interrupts the turn cannot
+    /// release the lock.
+    pub(crate) fn in_turn<T>(&self, turn: impl FnOnce() -> T) -> T {
+        self.is_in_turn.store(true, Relaxed);
+        let result = turn();
+        self.is_in_turn.store(false, Relaxed);
+        result
     }
 
     #[inline]
@@ -90,7 +129,34 @@ impl ApplicationThreads {
 
     /// Takes over polling from the event loop. Returns `None` if another thread already polls.
     pub(crate) fn take_polling(&self) -> Option<Polling<'_>> {
-        self.wakeups.take_polling()
+        let (right, poller) = (self.wakeups.take_polling()?, &self.poller);
+        poller.store(this_thread(), Relaxed);
+        Some(Polling { right, poller })
+    }
+}
+
+impl Releasable for ApplicationThreads {
+    fn while_released(&self, py: Python<'_>, act: &mut dyn FnMut()) {
+        if !self.lock().is_application_thread() || self.is_in_turn.load(Relaxed) {
+            return act();
+        }
+        // This thread cannot poll meanwhile, so the event loop must deliver what arrives.
+        let is_poller = self.poller.load(Relaxed) == this_thread();
+        if is_poller {
+            self.descriptors().set_loop_watching(true);
+        }
+        let forks = forks::count();
+        self.lock().release();
+        act();
+        // In the child of a fork, the lock may belong to a thread that does not exist.
+        if forks != forks::count() {
+            return;
+        }
+        unlocked::note_lock(&self.this);
+        self.lock().take(py);
+        if is_poller {
+            self.descriptors().set_loop_watching(false);
+        }
     }
 }
 
@@ -136,6 +202,7 @@ impl Sleeper {
     /// Blocks until the sleeper is resumed, a signal arrives, `timeout` passes or, with `polling`,
     /// the engine has work. Returns whether the engine has work.
     pub(crate) fn block(&self, polling: Option<&Polling<'_>>, timeout: Option<Duration>) -> bool {
-        self.wait.block(polling, timeout)
+        self.wait
+            .block(polling.map(|polling| &polling.right), timeout)
     }
 }

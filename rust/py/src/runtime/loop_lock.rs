@@ -2,8 +2,9 @@
 //!
 //! The event loop of `ztransport.sync` holds this lock all the time, except while its selector
 //! waits for I/O. An application thread, which is any other thread, takes it for one call and
-//! releases it before it blocks. The holder counts as the engine's owner, so the thread can call
-//! the same methods as a task, without a round trip through the loop.
+//! releases it before it blocks or runs Python code (`crate::unlocked`).
+//! The holder counts as the engine's owner, so the thread can call the same
+//! methods as a task, without a round trip through the loop.
 //!
 //! Neither side can starve the other. The loop lets the threads that were already waiting go first,
 //! and has priority once further ones have overtaken it (`ztransport_handoff::Lock`). A thread that
@@ -27,7 +28,10 @@ pub(crate) struct LoopGuard<'a>(&'a LoopLock);
 
 impl Drop for LoopGuard<'_> {
     fn drop(&mut self) {
-        self.0.release();
+        // A panic or a fork in code that runs `unlocked` leaves the lock released.
+        if self.0.is_held() {
+            self.0.release();
+        }
     }
 }
 
@@ -45,7 +49,7 @@ impl LoopLock {
 
     /// Release the lock.
     #[inline]
-    fn release(&self) {
+    pub(crate) fn release(&self) {
         self.0.release();
     }
 
@@ -75,8 +79,14 @@ impl LoopLock {
     /// loop holds the lock for only one iteration.
     #[inline]
     pub(crate) fn enter(&self, py: Python<'_>) -> LoopGuard<'_> {
+        self.take(py);
+        LoopGuard(self)
+    }
+
+    /// Like [`enter`](LoopLock::enter), for a thread that has a guard and has released the lock.
+    #[inline]
+    pub(crate) fn take(&self, py: Python<'_>) {
         (self.0)
             .acquire_for_application(this_thread(), |block| interpreter_exit::detach(py, block));
-        LoopGuard(self)
     }
 }
