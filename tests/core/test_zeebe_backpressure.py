@@ -14,6 +14,8 @@ import pytest
 import ztransport as zt
 from tests.abuse import zeebe_wire
 from tests.support.backends import CLUSTER, Backend, every_backend, open_node
+from tests.support.waiting import until
+from ztransport._backends.base import running
 
 WINDOW = 256
 SENT = [b"%d" % number for number in range(1_500)]
@@ -77,6 +79,7 @@ async def test_stuck_handlers_are_cancelled_when_their_backpressured_zeebe_sende
             while not server.peers:
                 await backend.checkpoint()
         await cancelled.wait()
+        assert server.statistics().unfinished > 0
 
 
 @every_backend
@@ -134,3 +137,47 @@ async def test_a_stuck_handler_keeps_a_closed_zeebe_connection_only_until_retire
             await peer.send("events", b"")
         while server.peers:
             await server.peers_changed()
+        await until(lambda: server.statistics().unfinished == 1)
+
+
+def _send_and_close(address: str, count: int) -> socket.socket:
+    """Send messages as another implementation does: without a final heartbeat."""
+    host, port = address.rsplit(":", 1)
+    client = socket.create_connection((host, int(port)))
+    messages = b"".join(zeebe_wire.request(1, "events", payload) for payload in SENT[:count])
+    client.sendall(zeebe_wire.handshake(CLUSTER) + zeebe_wire.ADDRESS + messages)
+    client.shutdown(socket.SHUT_WR)
+    return client
+
+
+@every_backend
+async def test_handlers_finish_after_any_zeebe_dialer_has_closed_its_connection(backend):
+    async def store(message):
+        await running().sleep(0.02)
+        got.append(message.payload)
+
+    got = []
+    async with _server(backend) as server:
+        server.handle("events", store)
+        with _send_and_close(server.address, 3):
+            await until(lambda: len(got) == 3 and not server.peers)
+        assert (sorted(got), server.statistics().unfinished) == (sorted(SENT[:3]), 0)
+
+
+@every_backend
+@pytest.mark.parametrize("cause", ["retire_timeout_ms", "drain"])
+async def test_cancelled_handlers_of_zeebe_messages_are_counted_and_logged(backend, cause, caplog):
+    async def stuck(_):
+        begun.append(True)
+        await backend.sleep_forever()
+
+    begun, limits = [], {cause: 50} if cause == "retire_timeout_ms" else {}
+    async with _server(backend, **limits) as server:
+        server.handle("events", stuck)
+        with _send_and_close(server.address, 3):
+            await until(lambda: len(begun) == 3)
+            if cause == "drain":
+                assert not await server.drain(0.01)
+            await until(lambda: server.statistics().unfinished == 3 and not server.peers)
+        assert server.statistics().unfinished == 3
+    assert "unfinished" in caplog.text

@@ -100,6 +100,9 @@ impl CallQueue {
             let call = core.pop_call(&mut self.state.lock())?;
             let is_wanted =
                 (call.key()).is_none_or(|key| core.workers().for_threads.remove(key).is_some());
+            if !is_wanted {
+                core.count_cancelled(call.message.get());
+            }
             Some((call, is_wanted))
         };
         while let Some((call, is_wanted)) = self.engine.get().with(py, pop)? {

@@ -11,7 +11,7 @@ use crate::hello::Hello;
 use crate::limits::REQUEST_BATCH_MAX;
 use crate::spares::Spares;
 use crate::statistics::Statistics;
-use crate::table::State;
+use crate::table::{Role, State};
 use crate::time::Time;
 use crate::zeebe;
 
@@ -29,8 +29,8 @@ pub enum HalfClose {
     Cancel,
     /// The peer may still be reading, so its requests run for as long as replies can be written.
     Reply,
-    /// The peer has shut down gracefully after sending one-way messages, which Zeebe's protocol
-    /// encodes as requests. Their handlers run to completion, though no reply is expected (W-79).
+    /// The peer may have sent one-way messages, which Zeebe's protocol encodes as requests. Their
+    /// handlers run to completion, though no reply is expected (W-79).
     Finish,
 }
 
@@ -191,7 +191,7 @@ impl Codec {
     #[must_use]
     pub fn half_close(&self) -> HalfClose {
         match self {
-            Self::Zeebe(codec) if codec.has_received_barrier() => HalfClose::Finish,
+            Self::Zeebe(codec) if codec.role() == Role::Acceptor => HalfClose::Finish,
             Self::Zeebe(_) | Self::External(_) => HalfClose::Cancel,
             Self::Zt(_) | Self::Undecided(..) => HalfClose::Reply,
         }

@@ -103,11 +103,10 @@ impl Connection {
     /// A dialer closes at the reply to its barrier. So that reply waits until the application has
     /// seen the earlier `events`, or the dialer would miss the refusal of a one-way message (W-79).
     fn reply_to_setup(&mut self, head: &Head, payload: &[u8], events: &[Event]) {
-        self.has_received_barrier = self.statistics.received.requests.messages > 0;
         let reply = self.heartbeat.reply_to_setup(payload);
         let id = self.incoming.begin(head.id, 0, head.length);
         self.held_barriers.push((id, head.id, reply));
-        if !self.has_received_barrier || events.is_empty() {
+        if self.statistics.received.requests.messages == 0 || events.is_empty() {
             self.confirm();
         }
     }
@@ -124,7 +123,8 @@ impl Connection {
 
     /// Counts the refusal of the request `id` if it comes too late for a dialer that has shut down.
     pub fn note_refusal(&mut self, id: u64) {
-        self.statistics.late_refusals += u64::from(id < self.confirmed_id && self.is_open(id));
+        let is_late = id < self.confirmed_id || self.input_ended;
+        self.statistics.late_refusals += u64::from(is_late && self.is_open(id));
     }
 
     /// Handles a request that arrives on a connection that we dialled, where normally only replies

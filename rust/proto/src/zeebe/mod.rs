@@ -101,10 +101,9 @@ pub struct Connection {
     /// During a graceful shutdown, the id of the request whose reply will prove that the peer has
     /// read all our one-way messages (W-79).
     barrier: Option<u64>,
-    /// Whether the peer has followed its messages with a heartbeat setup request (a "barrier"),
-    /// whose reply proves that we have read them. A peer sends that when it shuts down gracefully.
-    has_received_barrier: bool,
-    /// The barriers whose replies await [`confirm`](Self::confirm): local id, wire id and reply.
+    /// The peer's heartbeat setup requests ("barriers") whose replies await
+    /// [`confirm`](Self::confirm): local id, wire id and reply. Such a reply proves that we have
+    /// read the peer's earlier messages.
     held_barriers: Vec<(u64, u64, Vec<u8>)>,
     /// The local id of the last barrier that has a reply. The dialer may be gone before it reads
     /// the reply to a one-way message with a lower id.
@@ -145,7 +144,6 @@ impl Connection {
             sends: Sends::default(),
             is_broken: false,
             barrier: None,
-            has_received_barrier: false,
             held_barriers: Vec::new(),
             confirmed_id: 0,
             settings,
@@ -223,13 +221,6 @@ impl Connection {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.full
-    }
-
-    /// Whether the peer is shutting down gracefully after sending one-way messages. Their handlers
-    /// should finish even after it disconnects (W-79).
-    #[must_use]
-    pub const fn has_received_barrier(&self) -> bool {
-        self.has_received_barrier
     }
 
     /// The number of one-way messages that may still be in the send buffer. The protocol has no

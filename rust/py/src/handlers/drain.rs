@@ -4,6 +4,8 @@
 //! message, nor one that outlives its caller. So the binding counts every handler that is queued or
 //! running, and holds the drain open until only those are left that wait for the drain themselves.
 
+use std::sync::atomic::Ordering;
+
 use pyo3::prelude::*;
 use ztransport_engine::NodeKey;
 
@@ -44,6 +46,17 @@ impl Core {
             (self.engine).release(from, subject, 1, message.credit_bytes(py));
         }
         self.end_handler(message.node(), message.is_one_way());
+    }
+
+    /// Counts a request whose handler is cancelled as `unfinished`, if it may be a one-way message,
+    /// as in Zeebe's protocol. Returns whether that must be logged now.
+    pub(crate) fn count_cancelled(&mut self, message: &Message) -> bool {
+        let is_zeebe = message.peer_handle.get().protocol() == Some("zeebe");
+        let node = self.node(message.node()).filter(|_| is_zeebe);
+        node.is_some_and(|node| {
+            node.counters.abandoned += 1;
+            !node.routes.is_stopped
+        })
     }
 
     /// Leaves a handler out of its node's drain. One that drains its own node would otherwise wait
@@ -159,5 +172,18 @@ pub(crate) fn abandon(py: Python<'_>, message: &Message) -> PyResult<()> {
     match is_unexpected {
         Some(true) => engine.backend().log(py, "abandoned", (&message.subject,)),
         _ => Ok(()),
+    }
+}
+
+/// Records that a message's async handler is cancelled, or has been before it started. Only the first
+/// call has an effect.
+pub(crate) fn note_cancelled(py: Python<'_>, message: &Message) -> PyResult<()> {
+    if message.is_cancelled.swap(true, Ordering::Relaxed) || message.is_one_way() {
+        return Ok(());
+    }
+    let engine = message.engine();
+    match engine.with(py, |core| core.count_cancelled(message))? {
+        true => engine.backend().log(py, "abandoned", (&message.subject,)),
+        false => Ok(()),
     }
 }

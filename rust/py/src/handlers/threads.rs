@@ -202,6 +202,7 @@ impl State {
             false => self.calls.extract(|call| !call.is_wanted(core)),
         };
         for call in &cancelled {
+            core.count_cancelled(call.message.get());
             core.end_handler(call.message.get().node(), false);
         }
         self.swept_length = self.calls.len();

@@ -3,7 +3,6 @@
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::intern;
@@ -15,7 +14,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::faults::{Fault, NOT_STARTED};
 use crate::gc::{self, Traverse, Visit, Visited};
-use crate::handlers::drain::abandon;
+use crate::handlers::drain::{abandon, note_cancelled};
 use crate::handlers::message::Message;
 use crate::handlers::watch::{Snapshot, Watch};
 use crate::peer::handle::PeerHandle;
@@ -118,7 +117,12 @@ impl Job {
         match self {
             Job::Message(message) => {
                 let replied = message.get().fault(py, chosen);
-                abandon(py, message.get()).and(replied)
+                let abandoned = abandon(py, message.get());
+                // The sender or the codec counts a refusal of work that has not started.
+                if chosen.retry != Retry::NotStarted {
+                    note_cancelled(py, message.get())?;
+                }
+                abandoned.and(replied)
             }
             Job::Stream(stream) => {
                 stream.engine().with(py, |core| self.end(py, core))?;
@@ -375,18 +379,25 @@ impl Worker {
 
     /// Cancels the task. One that is already cancelled is left to finish its cleanup.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
-        let scope = self.state.with(|state| {
+        let taken = self.state.with(|state| {
             if std::mem::replace(&mut state.cancelled, true) {
                 return None;
             }
-            if let Some(Job::Message(message)) = &state.job {
-                message.get().is_cancelled.store(true, Ordering::Relaxed);
-            }
-            state.scope.as_ref().map(|scope| scope.clone_ref(py))
+            let message = match &state.job {
+                Some(Job::Message(message)) => Some(message.clone_ref(py)),
+                _ => None,
+            };
+            Some((
+                message,
+                state.scope.as_ref().map(|scope| scope.clone_ref(py)),
+            ))
         });
-        scope.map_or(Ok(()), |scope| {
-            scope.call_method0(py, intern!(py, "cancel")).map(drop)
-        })
+        let (message, scope) = taken.unwrap_or_default();
+        let noted = message.map_or(Ok(()), |message| note_cancelled(py, message.get()));
+        if let Some(scope) = scope {
+            scope.call_method0(py, intern!(py, "cancel"))?;
+        }
+        noted
     }
 }
 
