@@ -6,7 +6,13 @@ from collections import Counter
 import pytest
 
 import ztransport as zt
-from ztransport._group.balancer import EJECTION_SECONDS_MAX, FAILURES_MAX, Balancer, Endpoint
+from ztransport._group.balancer import (
+    EJECTION_SECONDS_MAX,
+    FAILURES_MAX,
+    Balancer,
+    Endpoint,
+    key_hash,
+)
 from ztransport._group.retries import RETRIES_RESERVE, RETRIES_SAVED_MAX, RetryBudget, retry_cost
 
 KEYS = [b"order-%d" % number for number in range(6_000)]
@@ -75,8 +81,13 @@ def test_asking_for_the_owner_of_a_key_uses_up_no_trial_call():
     key = KEYS[owners(balancer).index("a")]
     balancer.failed(a, 0, is_timeout=True)
     a.is_responsive = True
-    assert balancer.owner(0, key) is balancer.pick(0, key) is not a
-    assert balancer.owner(1, key) is balancer.owner(1, key) is balancer.pick(1, key) is a
+    assert balancer.owner(0, key_hash(key)) is balancer.pick(0, key) is not a
+    assert (
+        balancer.owner(1, key_hash(key))
+        is balancer.owner(1, key_hash(key))
+        is balancer.pick(1, key)
+        is a
+    )
 
 
 def test_key_to_peer_assignment_is_stable_across_versions():

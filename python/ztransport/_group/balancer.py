@@ -172,10 +172,10 @@ class Balancer(Generic[Item]):
         trim(self._turns)
         return chosen
 
-    def owner(self, now: float, key: bytes) -> Item | None:
-        """Return the peer that `pick` would choose for ``key``, without starting a trial."""
-        candidates = self._candidates(now, key, ()) if self.ejected else self.healthy
-        return key_owner(candidates, key_hash(key)) if candidates else None
+    def owner(self, now: float, hashed: int) -> Item | None:
+        """Return the peer that `pick` would choose for a `key_hash`, without starting a trial."""
+        candidates = self._candidates(now, hashed, ()) if self.ejected else self.healthy
+        return key_owner(candidates, hashed) if candidates else None
 
     def fallbacks(
         self, now: Callable[[], float], key: bytes | None, tried: Collection[Item]
@@ -191,7 +191,9 @@ class Balancer(Generic[Item]):
                 if endpoint.is_connected and endpoint.is_ejected == was_ejected:
                     yield _chosen(endpoint, now())
 
-    def _candidates(self, now: float, key: bytes | None, tried: Collection[Item]) -> list[Item]:
+    def _candidates(
+        self, now: float, key: bytes | int | None, tried: Collection[Item]
+    ) -> list[Item]:
         """Return the peers that are equally eligible for a call, in round-robin order."""
         if key is None:
             rotate(self.healthy)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import ClassVar, Final, Self, get_args
 
@@ -19,10 +19,12 @@ from ztransport._core.sending import before_failing, pause_if_due
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import ConfigurationError, Error
 from ztransport._group import verdicts
+from ztransport._group.balancer import key_hash
 from ztransport._group.broadcast import Tallies
 from ztransport._group.calls import Call, StreamCall, abandon, begin, frozen, open_stream
 from ztransport._group.hedging import Hedger, Superseded
 from ztransport._group.pool import STOP_SECONDS, Pool
+from ztransport._group.rerouting import reroute
 from ztransport._group.sending import send_to_one, send_to_rest
 from ztransport._group.sources import first_dials, source_of
 from ztransport._group.statistics import GroupPeerStatistics
@@ -68,6 +70,7 @@ class Group:
         self._node_token = pool.node._node_token
         self._hedger = Hedger(pool)
         self._tallies = Tallies(pool)
+        pool.node._open_group(pool.number, partial(reroute, pool))
 
     def __repr__(self) -> str:
         return f"<Group {self._pool.name}>"
@@ -100,7 +103,10 @@ class Group:
         A peer ends with its connection: look it up for each call.
         """
         peers = {each.name: each.peer for each in self._pool.replicas.values() if each.is_connected}
-        return {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
+        usable = {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
+        for peer in usable.values():
+            peer._set_route(0)  # A message for a named peer must not go to another.
+        return usable
 
     async def peers_changed(self) -> None:
         """Wait until a peer is added to `peers` or removed, also by a reconnection.
@@ -116,7 +122,8 @@ class Group:
         """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
 
         Calls that go to it directly are not retried, and do not count towards its health. A peer
-        ends with its connection: look it up for each call.
+        ends with its connection: look it up for each call. If it ends before a forwarded one-way
+        message is sent, that message goes to the key's next peer.
 
         Args:
             key: A routing key, as for `request`.
@@ -125,12 +132,12 @@ class Group:
             ConnectFailed: No peer is connected.
             Closed: The group is closed.
         """
-        pool, hashed = self._pool, key_bytes(key)
+        pool, hashed = self._pool, key_hash(key_bytes(key))
         if pool.cancelled:
             pool.resume()
-        while not pool.is_closing and (replica := pool.balancer.owner(pool.now(), hashed)):
-            with suppress(Error):  # If its connection has just ended, the key moves on.
-                return pool.usable(replica)
+        if not pool.is_closing and (peer := pool.peer_of(hashed)) is not None:
+            peer._set_route(pool.route(hashed))
+            return peer
         raise pool.closed_error() if pool.is_closing else pool.disconnected_error()
 
     async def _closes_within(self, seconds: float) -> bool:

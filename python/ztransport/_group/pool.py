@@ -54,6 +54,8 @@ POLL_SECONDS: Final = 0.02
 STOP_SECONDS: Final = 1.0
 """How long closing waits for the pool's tasks, which normally end in the next loop iteration."""
 
+_numbers: Final = itertools.count(1)
+
 
 class Tasks:
     """Background tasks that end by themselves, and a way to wait for that on any backend."""
@@ -98,6 +100,8 @@ class Pool(verdicts.ReplicaSet):
         name = _unused(name, {pool.name for pool in pools_of(node)})
         super().__init__(node, name, Notifier(node.engine), is_grpc=protocol == "grpc")
         self.protocol: GroupProtocol = protocol
+        self.number = next(_numbers)
+        """Identifies the group in the routes of forwarded messages."""
         self.check_metadata: Callable[[], Metadata | None] = lambda: None
         """Returns the metadata for a health check."""
         self.connections_max = 1
@@ -200,7 +204,7 @@ class Pool(verdicts.ReplicaSet):
     def _is_busy(self) -> bool:
         if self.is_closed:
             return False
-        if self.running > 0 or self.tallied.running > 0:
+        if self.running > 0 or self.tallied.running > 0 or self.node._stranded_keys(self.number):
             return True
         # Under a mock clock, polling might never see the end of a stream.
         return self.is_real_time and any(map(self._is_used, self._peers))
@@ -219,6 +223,7 @@ class Pool(verdicts.ReplicaSet):
             return
         self.is_closed = self.is_closing = True
         self.node._memberships.discard(self)
+        self.node._close_group(self.number)
         self.cancelled.clear()
         self.balancer.clear()
         self.update({})
@@ -289,6 +294,17 @@ class Pool(verdicts.ReplicaSet):
             return peer
         self.disconnected(replica)
         raise self.unreachable(replica)
+
+    def peer_of(self, key_hash: int) -> Peer | None:
+        """Return the connection that a key selects now; `None` if there is none."""
+        while replica := self.balancer.owner(self.now(), key_hash):
+            with suppress(Error):  # If its connection has just ended, the key moves on.
+                return self.usable(replica)
+        return None
+
+    def route(self, key_hash: int) -> int:
+        """Return the route by which a forwarded message can find the next peer of its key."""
+        return self.number << 32 | key_hash
 
     def probe(self, replica: Replica) -> None:
         """Check in the background that a peer's event loop responds; if not, stop using it."""

@@ -76,7 +76,8 @@ class Group(Block[awaited.Group]):
         """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
 
         Calls that go to it directly are not retried, and do not count towards its health. A peer
-        ends with its connection: look it up for each call.
+        ends with its connection: look it up for each call. If it ends before a forwarded one-way
+        message is sent, that message goes to the key's next peer.
 
         Args:
             key: A routing key, as for `request`.
@@ -85,10 +86,13 @@ class Group(Block[awaited.Group]):
             ConnectFailed: No peer is connected.
             Closed: The group is closed.
         """
-        peer = self._inner._engine.call(self._router.peer_for, key_hash(key_bytes(key)))
+        hashed = key_hash(key_bytes(key))
+        peer = self._inner._engine.call(self._router.peer_for, hashed)
         if peer is None or peer is NotImplemented:
             peer = self._loop.call(self._inner.peer_for, key)
-        return Peer(peer, self._loop)
+        chosen = Peer(peer, self._loop)
+        chosen._route = self._inner._pool.route(hashed)
+        return chosen
 
     def statistics(self) -> dict[str, GroupPeerStatistics]:
         """Return the state and the counters of each peer, connected or not, by name."""

@@ -197,9 +197,10 @@ class Message(Handle[awaited.Message]):
 
             node.handle("orders.get", lambda message: message.forward(peer))
         """
-        forward = self._inner.forward
-        if _at_once(self._inner.peer._engine, forward, peer._inner, subject) is NotImplemented:
-            self._loop.do(forward, peer._inner, subject)
+        forward = self._inner._forward_routed
+        arguments = peer._inner, subject, getattr(peer, "_route", 0)
+        if _at_once(self._inner.peer._engine, forward, *arguments) is NotImplemented:
+            self._loop.do(forward, *arguments)
 
 
 @public("ztransport.sync")
@@ -237,7 +238,10 @@ class Peer(Block[awaited.Peer]):
     and `TypeError` for an argument of the wrong type, such as a `str` payload.
     """
 
-    __slots__ = ()
+    __slots__ = ("_route",)
+
+    _route: int
+    """It is set only by `Group.peer_for`, so that a forwarded message keeps its key."""
 
     def _leave(self, _error: BaseException | None, /) -> None:
         inner = self._inner

@@ -121,6 +121,13 @@ pub enum PeerEvent {
         /// The cause of the loss.
         error: Failure,
     },
+    /// Forwarded one-way messages need another peer of their group, because theirs has ended before
+    /// they were sent. The application must call [`Engine::reroute`](crate::Engine::reroute) until
+    /// none is left, or [`Engine::drop_stranded`](crate::Engine::drop_stranded).
+    Stranded {
+        /// The number of the group.
+        group: u32,
+    },
     /// One-way messages that this node has sent may be lost: their connection has broken, or a
     /// Zeebe listener has failed them.
     Unconfirmed {

@@ -74,7 +74,7 @@ mod turn;
 pub mod value;
 
 pub use batch::{Batch, PeerEvent, Poll};
-pub use calls::Forward;
+pub use calls::{Forward, Route};
 pub use close_reasons::CLOSE_REASONS;
 pub use engine::{Engine, EngineSettings};
 pub use error::{Failure, FailureKind, Refusal};

@@ -2,12 +2,14 @@
 //! requests with their replies, and one-way messages, which wait here for flow-control credit.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ztransport_proto::event::{Body, Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
+use super::stranded::{Entry, Route};
 use super::subjects::{BLOCKED_SUBJECTS_MAX, Offered, SubjectQueues};
 use super::{Caller, Calls, Location, Request};
 use crate::batch::{Batch, PeerEvent};
@@ -23,7 +25,7 @@ const LATE: &str = "the deadline passed at the node that forwarded the request";
 const RETURN_NANOS_MAX: u64 = 1_000_000_000;
 
 /// A message to forward.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Forward<'a> {
     /// The connection that the message arrived on.
     pub from: ConnectionKey,
@@ -67,19 +69,53 @@ pub(super) struct Forwarded {
     has_credit: bool,
     body: Bytes,
     metadata: Box<[u8]>,
+    route: Option<Route>,
 }
 
 impl Forwarded {
+    /// Copies a message that has to wait. `credit` is its subject's number on the sender's
+    /// connection, and whether it still holds the sender's credit.
+    pub(super) fn keep<O: Os>(
+        connections: &mut Connections<O>,
+        forward: Forward<'_>,
+        (number, has_credit): (u16, bool),
+        route: Option<Route>,
+    ) -> Forwarded {
+        let message = Forwarded {
+            from: forward.from,
+            number,
+            has_credit,
+            body: forward.body.into_bytes(),
+            metadata: forward.metadata.into(),
+            route,
+        };
+        if !has_credit {
+            connections.add_to_backlog(forward.to, (message.from, number), message.bytes() as u64);
+        }
+        message
+    }
+
+    /// Returns the message's size if it has arrived on `from`, and otherwise 0.
+    pub(super) fn bytes_from(&self, from: ConnectionKey) -> usize {
+        if self.from == from { self.bytes() } else { 0 }
+    }
+
     fn bytes(&self) -> usize {
         self.body.len() + self.metadata.len()
     }
 
     /// Returns the flow-control credit of a message that has left the queue for `hop`.
-    fn release<O: Os>(&self, connections: &mut Connections<O>, hop: PeerKey) {
-        let bytes = self.bytes() as u64;
-        match self.has_credit {
-            true => connections.release(self.from, self.number, 1, bytes),
-            false => connections.remove_from_backlog(hop, bytes),
+    pub(super) fn release<O: Os>(&self, connections: &mut Connections<O>, hop: PeerKey) {
+        if self.has_credit {
+            connections.release(self.from, self.number, 1, self.bytes() as u64);
+        }
+        self.leave_backlog(connections, hop);
+    }
+
+    /// Stops counting a message without credit against the backlog of `hop`.
+    pub(super) fn leave_backlog<O: Os>(&self, connections: &mut Connections<O>, hop: PeerKey) {
+        if !self.has_credit {
+            connections.remove_from_backlog(hop, self.bytes() as u64);
         }
     }
 }
@@ -174,38 +210,49 @@ impl Calls {
         connections: &mut Connections<O>,
         peers: &Peers,
         forward: Forward<'_>,
-        number: u16,
-        has_credit: bool,
+        credit: (u16, bool),
+        route: Option<Route>,
     ) -> Result<(), Refusal> {
-        let (to, from, subject) = (forward.to, forward.from, forward.subject);
-        let (body, metadata) = (forward.body, forward.metadata);
+        let (to, subject) = (forward.to, forward.subject);
+        let (body, metadata) = (&forward.body, forward.metadata);
         let bytes = (body.size() + metadata.len()) as u64;
         let queue = self.waiting.get(&to);
         if !queue.is_some_and(|queue| queue.messages.has(subject)) {
             match peers.send(connections, to, subject, body.clone(), metadata) {
                 Err(Refusal::WouldBlock) => {}
                 Ok(()) => {
-                    if has_credit {
-                        connections.release(from, number, 1, bytes);
+                    if let (number, true) = credit {
+                        connections.release(forward.from, number, 1, bytes);
                     }
                     return Ok(());
                 }
                 Err(refusal) => return Err(refusal),
             }
         }
-        if !has_credit {
-            connections.add_to_backlog(to, (from, number), bytes);
-        }
-        let message = Forwarded {
-            from,
-            number,
-            has_credit,
-            body: body.into_bytes(),
-            metadata: metadata.into(),
-        };
+        let message = Forwarded::keep(connections, forward, credit, route);
         let queue = self.waiting.entry(to).or_default();
         queue.messages.push(subject, message);
         Ok(())
+    }
+
+    /// Forwards a copy of a message that was queued for another peer. The copy takes over its credit.
+    pub(super) fn forward_again<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        peers: &Peers,
+        to: PeerKey,
+        subject: &str,
+        message: &Forwarded,
+    ) -> Result<(), Refusal> {
+        let forward = Forward {
+            from: message.from,
+            to,
+            subject,
+            body: Body::Owned(message.body.clone()),
+            metadata: &message.metadata,
+        };
+        let credit = (message.number, message.has_credit);
+        self.forward_send(connections, peers, forward, credit, message.route)
     }
 
     /// Returns the bytes of the requests and messages from `from` that are still queued for
@@ -224,8 +271,8 @@ impl Calls {
             .waiting
             .values()
             .flat_map(|queue| queue.messages.iter());
-        let own = messages.filter(|message| message.from == from);
-        calls.sum::<usize>() + own.map(Forwarded::bytes).sum::<usize>()
+        let messages = messages.map(|message| message.bytes_from(from));
+        calls.chain(messages).sum::<usize>() + self.stranded_bytes(from)
     }
 
     /// Sends the one-way messages queued for a peer, as far as its flow-control credit allows.
@@ -242,25 +289,27 @@ impl Calls {
         messages.offer(&mut blocked_left, |subject, message| {
             let body = Body::Owned(message.body.clone());
             let sent = peers.send(connections, to, subject, body, &message.metadata);
-            if matches!(sent, Err(Refusal::WouldBlock | Refusal::NoPeer)) {
+            // The messages of a peer that is ending are stranded or dropped together.
+            if matches!(
+                sent,
+                Err(Refusal::WouldBlock | Refusal::NoPeer | Refusal::Draining)
+            ) {
                 return Offered::SubjectBlocked;
             }
             message.release(connections, to);
             if let Err(refusal) = sent {
-                let text = format!("the next hop refused it: {refusal:?}");
                 let node = peers.get(to).map_or(u32::MAX, |peer| peer.node);
-                let failure = Failure::new(FailureKind::Closed, text);
-                report_undelivered(nodes, node, to, subject, 1, &failure);
+                report_undelivered(nodes, node, to, subject, 1, &refused(&refusal));
             }
             Offered::Consumed
         });
         messages.has_unvisited()
     }
 
-    /// Drops the messages queued for a peer that has been removed. Counts and reports the loss, and
-    /// returns the credit to their senders.
-    pub(super) fn drop_undelivered<O: Os>(
-        &self,
+    /// Ends the messages queued for a peer that will never take them. Those with a route are
+    /// stranded. The others are counted and reported as lost, and their senders get the credit back.
+    pub(super) fn end_undelivered<O: Os>(
+        &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         node: u32,
@@ -269,10 +318,19 @@ impl Calls {
         failure: &Failure,
     ) {
         for (subject, queue) in messages.into_queues() {
-            report_undelivered(nodes, node, to, &subject, queue.len() as u64, failure);
-            queue
-                .iter()
-                .for_each(|message| message.release(connections, to));
+            let mut lost = 0;
+            for message in queue {
+                if let Some(route) = message.route {
+                    let entry = Entry::new(Arc::clone(&subject), route, to, message);
+                    self.strand(nodes, node, route.group, entry, failure);
+                } else {
+                    message.release(connections, to);
+                    lost += 1;
+                }
+            }
+            if lost > 0 {
+                report_undelivered(nodes, node, to, &subject, lost, failure);
+            }
         }
     }
 
@@ -352,7 +410,14 @@ pub(super) fn fault<O: Os>(
     let _ = connections.command(to, |codec, _| codec.fault(id, code, retry, text));
 }
 
-fn report_undelivered<O: Os>(
+pub(super) fn refused(refusal: &Refusal) -> Failure {
+    Failure::new(
+        FailureKind::Closed,
+        format!("the next hop refused it: {refusal:?}"),
+    )
+}
+
+pub(super) fn report_undelivered<O: Os>(
     nodes: &mut Nodes<O>,
     node: u32,
     to: PeerKey,

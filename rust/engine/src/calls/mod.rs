@@ -8,6 +8,7 @@ mod callers;
 mod forwarding;
 mod grpc;
 mod queue;
+mod stranded;
 mod subjects;
 mod waiting;
 
@@ -20,6 +21,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
 pub use forwarding::Forward;
+pub use stranded::Route;
 
 use crate::batch::{Batch, PeerEvent};
 use crate::connections::{Connections, Ended};
@@ -30,6 +32,7 @@ use crate::peers::{Gone, Nodes, Peers};
 use forwarding::{Pinned, fault, relay_reply};
 use grpc::GrpcCall;
 use queue::Queue;
+use stranded::Stranded;
 
 /// A queued call that is cancelled or expires leaves a stale key in its queue. Stale keys are swept
 /// out when they outnumber the live calls by more than this.
@@ -127,6 +130,8 @@ pub(crate) struct Calls {
     /// Forwarded calls, by the connection and id of the inbound request.
     forwarded: HashMap<ConnectionKey, BTreeMap<u64, CallKey>>,
     waiting: HashMap<PeerKey, Queue>,
+    /// The stranded messages, by the number of their group.
+    stranded: BTreeMap<u32, Stranded>,
 }
 
 impl Calls {

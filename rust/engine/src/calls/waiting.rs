@@ -284,7 +284,7 @@ impl Calls {
         Some((&unsent.subject, limit.unwrap_or_default()))
     }
 
-    /// Fails the calls and drops the forwarded messages that are queued for a peer of `node`.
+    /// Fails the calls and ends the forwarded messages that are queued for a peer of `node`.
     pub(super) fn fail_queued<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -295,7 +295,7 @@ impl Calls {
     ) {
         self.fail_waiting(connections, nodes, peer, error);
         if let Some(queue) = self.waiting.remove(&peer) {
-            self.drop_undelivered(connections, nodes, node, peer, queue.messages, error);
+            self.end_undelivered(connections, nodes, node, peer, queue.messages, error);
         }
     }
 

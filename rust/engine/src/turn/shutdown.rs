@@ -263,6 +263,7 @@ impl<O: Os> Turn<O> {
         let is_of_node = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == slot);
         self.awaited(slot).all(is_settled)
             && !self.calls.peers_with_queued_messages().any(is_of_node)
+            && self.calls.stranded_groups(slot).next().is_none()
     }
 
     /// Returns the connections that a node at `Stage::Confirming` waits for.
@@ -349,6 +350,9 @@ impl<O: Os> Turn<O> {
             self.peers.remove(peer, down(Some(Failure::closed())));
         }
         self.settle();
+        for group in self.calls.stranded_groups(slot).collect::<Vec<_>>() {
+            (self.calls).drop_stranded(&mut self.connections, &mut self.nodes, group);
+        }
         self.connections.drop_lingering(slot);
         self.nodes.remove(slot)
     }

@@ -84,6 +84,7 @@ pub(crate) fn handle(
             look_up(engine, peer_ref(Some(host.clone())), host, port)
         }
         PeerEvent::Members => cluster::changed(engine, node),
+        PeerEvent::Stranded { group } => stranded(engine, node, group),
         PeerEvent::Drained => drained(engine, node),
         PeerEvent::Misdirected {
             subject,
@@ -456,6 +457,20 @@ fn wake_senders(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
         let tokens = core.senders.release_peer(peer);
         core.wake(tokens);
     })
+}
+
+/// Has a group choose other peers for its stranded messages. They are lost if it has closed.
+fn stranded(engine: &Bound<'_, Engine>, node: NodeKey, group: u32) -> PyResult<()> {
+    let py = engine.py();
+    let reroute = engine.get().with(py, |core| {
+        let found = core.node(node).and_then(|node| node.groups.get(&group));
+        let reroute = found.map(|reroute| reroute.clone_ref(py));
+        if reroute.is_none() {
+            core.engine.drop_stranded(group);
+        }
+        reroute
+    })?;
+    reroute.map_or(Ok(()), |reroute| reroute.call0(py).map(drop))
 }
 
 fn drained(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
-use ztransport_engine::{ConnectionKey, Forward, NodeKey};
+use ztransport_engine::{self as engine, ConnectionKey, Forward, NodeKey, Refusal};
 use ztransport_proto::event::{Body, Metadata};
 use ztransport_proto::metadata;
 use ztransport_proto::time::Time;
@@ -19,7 +19,7 @@ use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
 use crate::runtime::Key;
-use crate::runtime::core::{Engine, Waiter};
+use crate::runtime::core::{Core, Engine, Waiter};
 use crate::runtime::waiters::Entry;
 
 /// The message has no reply yet, so the handler's result will be sent as the reply.
@@ -222,6 +222,18 @@ impl Message {
         subject: Option<&str>,
     ) -> PyResult<()> {
         self.forward_stamped(py, peer, subject, None)
+    }
+
+    /// Forwards the message with its own route. Other threads may have chosen the same peer for
+    /// other keys in the meantime.
+    fn _forward_routed(
+        &self,
+        peer: &Bound<'_, PeerHandle>,
+        subject: Option<&str>,
+        route: u64,
+    ) -> PyResult<()> {
+        peer.get().route.store(route, Ordering::Relaxed);
+        self.forward(peer.py(), peer, subject)
     }
 
     /// Forwards the message. If the peer stays unreachable, a request fails as retry-safe before
@@ -461,14 +473,31 @@ impl Message {
             metadata: block,
         };
         let result = self.engine().with(py, |core| match self.envelope.request {
-            None if self.take_credit() => {
-                let sent = core.engine.forward_send(forward, self.envelope.number);
-                sent.inspect_err(|_| self.has_credit.store(true, Ordering::Relaxed))
-            }
-            None => core.engine.forward_released(forward, self.envelope.number),
+            None => self.relay_one_way(core, to, forward),
             Some(id) => core.engine.forward(forward, id, self.envelope.deadline),
         })?;
         result.map_err(|refusal| to.refused_call(py, &refusal, "forward", subject))
+    }
+
+    fn relay_one_way(
+        &self,
+        core: &mut Core,
+        to: &PeerHandle,
+        forward: Forward<'_>,
+    ) -> Result<(), Refusal> {
+        let (number, has_credit) = (self.envelope.number, self.take_credit());
+        let is_open = |route: &engine::Route| {
+            core.node(to.node)
+                .is_some_and(|node| node.groups.contains_key(&route.group))
+        };
+        let sent = match to.route().filter(is_open) {
+            Some(route) => {
+                (core.engine).forward_routed(to.node, forward, number, has_credit, route)
+            }
+            None if has_credit => core.engine.forward_send(forward, number),
+            None => core.engine.forward_released(forward, number),
+        };
+        sent.inspect_err(|_| self.has_credit.store(has_credit, Ordering::Relaxed))
     }
 
     /// Replies with a handler's return value, unless the request was deferred or forwarded. A value

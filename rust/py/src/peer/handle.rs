@@ -3,12 +3,12 @@
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal};
+use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal, Route};
 use ztransport_proto::fault::Retry;
 use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
@@ -104,6 +104,9 @@ pub(crate) struct PeerHandle {
     /// The number of `Node.connect` calls that wait for this peer or have returned it, less the
     /// blocks on it that have exited. It changes only where the engine may be used.
     pub(crate) users: AtomicIsize,
+    /// How a group has last chosen this peer: the group's number above the 32 bits of the key's hash.
+    /// It is 0 if the peer was not chosen by a key.
+    pub(crate) route: AtomicU64,
 }
 
 impl Drop for PeerHandle {
@@ -156,6 +159,7 @@ impl PeerHandle {
             is_grpc_server: AtomicBool::new(false),
             opening_bytes_max: AtomicUsize::new(FRAGMENT_BYTES_MAX),
             users: AtomicIsize::new(0),
+            route: AtomicU64::new(0),
         }
     }
 
@@ -195,6 +199,16 @@ impl PeerHandle {
         let is_shared = self.is_up() && self.users.load(Ordering::Relaxed) > 0;
         self.users.fetch_add(is_shared.into(), Ordering::Relaxed);
         is_shared
+    }
+
+    /// Returns the route of a message that is forwarded to this peer now.
+    #[inline]
+    pub(crate) fn route(&self) -> Option<Route> {
+        let route = self.route.load(Ordering::Relaxed);
+        (route != 0).then_some(Route {
+            group: (route >> 32) as u32,
+            key: route as u32,
+        })
     }
 
     pub(crate) fn was_up(&self) -> bool {

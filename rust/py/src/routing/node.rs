@@ -1,5 +1,6 @@
 //! The state that the binding keeps for each node.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use pyo3::prelude::*;
@@ -40,6 +41,8 @@ pub(crate) struct NodeEntry {
     pub(crate) expose_errors: bool,
     /// The callback to invoke when the node's cluster membership has changes.
     pub(crate) members_changed: Option<Py<PyAny>>,
+    /// The callback that reroutes the stranded messages of each open group, by the group's number.
+    pub(crate) groups: HashMap<u32, Py<PyAny>>,
     /// Tokens of the tasks that wait for the node's graceful shutdown (drain) to end.
     pub(crate) drain_waiters: Vec<u64>,
     /// The number of handlers that are queued or running, in a task or a thread.
