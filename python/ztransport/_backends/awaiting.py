@@ -15,13 +15,20 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def with_awaiters(task: asyncio.Task[Any]) -> Iterator[asyncio.Future[Any]]:
-    """Yield ``task``, and then the tasks and futures that wait for it, the nearest first."""
+def with_awaiters(
+    task: asyncio.Task[Any], *, only_blocked: bool = False
+) -> Iterator[asyncio.Future[Any]]:
+    """Yield ``task``, and then the tasks and futures that wait for it, the nearest first.
+
+    With ``only_blocked``, a task group counts only once its block has ended.
+    """
     found: list[asyncio.Future[Any]] = [task]
     for future in found:  # The list grows meanwhile.
         yield future
         for callback, _ in getattr(future, "_callbacks", None) or ():
-            for other in map(_task_of_group, _referents(callback)):
+            for referent in _referents(callback):
+                is_followed = not only_blocked or getattr(referent, "_exiting", False)
+                other = _task_of_group(referent) if is_followed else referent
                 if isinstance(other, asyncio.Future) and other not in found:
                     found.append(other)
 

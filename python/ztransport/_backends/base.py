@@ -85,6 +85,19 @@ class Background(Protocol):
 class Driver(Protocol):
     """The operations that differ between event loops. Awaiting a `Waiter` works on all."""
 
+    @property
+    def Cancelled(self) -> type[BaseException]:  # noqa: N802
+        """The exception that a cancelled task gets."""
+
+    def task_getter(self) -> Callable[[], object]:
+        """Return a function that returns the current task of the running loop."""
+
+    def has_ended(self, task: Any, /) -> bool:
+        """Whether a task has returned or raised."""
+
+    def blocked_tasks(self) -> list[object]:
+        """Return the current task, and those that can do nothing but wait for its end."""
+
     def Loader(self) -> Loader:  # noqa: N802
         """Create a runner for blocking calls, such as loading TLS files."""
 

@@ -2,12 +2,71 @@
 
 from __future__ import annotations
 
-from types import TracebackType
-from typing import Self
+from collections.abc import AsyncIterator, Callable, Coroutine
+from types import NoneType, TracebackType
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-from ztransport._core.stream import Batches
+from ztransport._core.readers import Reader, Readers, ReadingLoop
 from ztransport._types import public
 from ztransport._ztransport import Inbox, Message
+
+if TYPE_CHECKING:
+    from ztransport._backends.base import Driver
+
+Item = TypeVar("Item")
+
+Take = Callable[[Reader], Item | None]
+
+
+class _Loop(Generic[Item]):
+    """The iterator of one ``async for`` loop, for which a drain waits."""
+
+    __slots__ = ("_creator", "_method", "_subscription", "_take", "_token")
+
+    def __init__(self, subscription: Subscription, method: Take[Item]) -> None:
+        self._subscription, self._method = subscription, method
+        self._creator = subscription._caller()
+        self._token: ReadingLoop | None = None
+        # The first read finds nothing, and so reaches `_begin` at no cost to the later ones.
+        self._take: Callable[[], Item | None] = NoneType
+
+    def __aiter__(self) -> Self:
+        """Iterate over the items."""
+        return self
+
+    async def __anext__(self) -> Item:
+        """Return the next item. A cancelled call consumes none."""
+        while (item := self._take()) is None:
+            if self._token is None:
+                self._begin()
+            else:
+                await self._subscription._readable()
+        return item
+
+    def _begin(self) -> None:
+        """Join the current task's reader. Another task may have made the iterator."""
+        reader = self._subscription._task_reader()
+        self._take = self._method.__get__(reader)
+        self._token = reader.begin_loop(self._creator)
+
+
+class _Lists(Generic[Item]):
+    """An asynchronous iterator over lists of a subscription's messages or payloads."""
+
+    __slots__ = ("_method", "_subscription")
+
+    def __init__(self, subscription: Subscription, method: Take[list[Item]]) -> None:
+        self._subscription, self._method = subscription, method
+
+    def __aiter__(self) -> AsyncIterator[list[Item]]:
+        """Iterate over the lists."""
+        return _Loop(self._subscription, self._method)
+
+    def __anext__(self) -> Coroutine[Any, Any, list[Item]]:
+        """Return the next nonempty list. A cancelled call consumes nothing."""
+        reader = self._subscription._task_reader()
+        reader.is_bare = True
+        return reader.read(self._method)
 
 
 @public("ztransport")
@@ -19,7 +78,34 @@ class Subscription(Inbox):
     subscription``, or close it explicitly: it keeps its subject even if nothing refers to it.
     """
 
-    __slots__ = ()
+    __slots__ = ("__weakref__", "_current_task", "_has_ended", "_node_readers", "_readers")
+
+    def _attach(self, driver: Driver, node_readers: Readers) -> None:
+        """Make the node's drains wait for this subscription's readers."""
+        self._current_task, self._has_ended = driver.task_getter(), driver.has_ended
+        self._readers: dict[object, Reader] = {}
+        self._node_readers = node_readers
+        node_readers.subscriptions.add(self)
+
+    def _caller(self) -> object:
+        try:
+            return self._current_task()
+        except RuntimeError:  # Outside the event loop, the read itself raises `WrongThread`.
+            return None
+
+    def _task_reader(self) -> Reader:
+        return self._reader(self._caller(), self._has_ended)
+
+    def _reader(self, caller: object, has_ended: Callable[[Any], bool]) -> Reader:
+        """Return the reader of a task or a thread. Any thread may call this."""
+        if (reader := self._readers.get(caller)) is None:
+            for known, former in self._readers.copy().items():
+                if former.caller() is None:
+                    self._readers.pop(known, None)
+            reader = Reader(self, caller, has_ended)
+            self._node_readers.add(reader)
+            self._readers[caller] = reader
+        return reader
 
     async def __aenter__(self) -> Self:
         """Return the subscription, which is already active."""
@@ -34,17 +120,21 @@ class Subscription(Inbox):
         """End the subscription."""
         self.close()
 
-    def __aiter__(self) -> Self:
+    def __aiter__(self) -> AsyncIterator[Message]:
         """Iterate over the messages."""
-        return self
+        return _Loop(self, Reader.take_message)
 
-    async def __anext__(self) -> Message:
+    def __anext__(self) -> Coroutine[Any, Any, Message]:
         """Return the next message. A cancelled call consumes none."""
-        while (message := self._next()) is None:
-            await self._readable()
-        return message
+        # The reader is found now, because `asyncio.wait_for` may await the result in another task.
+        try:
+            reader = self._readers[self._current_task()]
+        except (KeyError, RuntimeError):
+            reader = self._task_reader()
+        reader.is_bare = True
+        return reader.read(Reader.take_message)
 
-    def batches(self) -> Batches[Message]:
+    def batches(self) -> AsyncIterator[list[Message]]:
         """Iterate over lists of all messages that have arrived, which is cheaper.
 
         Example::
@@ -52,9 +142,9 @@ class Subscription(Inbox):
             async for batch in subscription.batches():
                 print([message.payload for message in batch])
         """
-        return Batches(self._messages, self._readable)
+        return _Lists(self, Reader.take_messages)
 
-    def payloads(self) -> Batches[bytes]:
+    def payloads(self) -> AsyncIterator[list[bytes]]:
         """Iterate over lists of payloads, which is the fastest way to receive.
 
         From the first list on, the subscription keeps only payloads.
@@ -64,7 +154,7 @@ class Subscription(Inbox):
             async for payloads in subscription.payloads():
                 print(b"".join(payloads))
         """
-        return Batches(self._payloads, self._readable)
+        return _Lists(self, Reader.take_payloads)
 
     def messages(self) -> Self:
         """Iterate over the messages one by one, as the subscription itself does."""

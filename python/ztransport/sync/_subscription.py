@@ -2,19 +2,75 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Self
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any, Generic, Self, TypeVar
 
 import ztransport as awaited
+from ztransport._core.readers import Reader, ReadingLoop
 from ztransport._types import public
+from ztransport.sync._callers import has_ended
 from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._peer import Message
 from ztransport.sync._proxy import Block
 from ztransport.sync._reading import Reading, Source
 
+Item = TypeVar("Item")
+
+Begin = Callable[[], tuple[Reader, Reading[Item]]]
+"""Returns the calling thread's reader, and an iterator that reads through it."""
+
 
 def _wrap_batch(batch: list[awaited.Message], loop: BackgroundLoop) -> list[Message]:
     return [Message(message, loop) for message in batch]
+
+
+class _Loop(Generic[Item]):
+    """The iterator of one ``for`` loop, for which a drain waits."""
+
+    __slots__ = ("_begin", "_reading", "_token")
+
+    def __init__(self, begin: Begin[Item]) -> None:
+        self._begin = begin
+        self._reading: Reading[Item] | None = None
+        self._token: ReadingLoop | None = None
+
+    def __iter__(self) -> Self:
+        """Iterate over the items."""
+        return self
+
+    def __next__(self) -> Item:
+        """Return the next item. An interrupted call consumes none."""
+        if (reading := self._reading) is None:
+            # Another thread may have made the iterator, so the reader is found only now.
+            reader, reading = self._begin()
+            self._token = reader.begin_loop(None)
+            self._reading = reading
+        return reading.__next__()
+
+
+class _Items(Generic[Item]):
+    """A blocking iterator over a subscription. Several threads may share it."""
+
+    __slots__ = ("_begin", "_local")
+
+    def __init__(self, begin: Begin[Item]) -> None:
+        self._begin = begin
+        self._local = threading.local()
+
+    def __iter__(self) -> Iterator[Item]:
+        """Iterate over the items."""
+        return _Loop(self._begin)
+
+    def __next__(self) -> Item:
+        """Return the next item. An interrupted call consumes none."""
+        reading: Reading[Item]
+        try:
+            reader, reading = self._local.begun
+        except AttributeError:
+            reader, reading = self._local.begun = self._begin()
+        reader.is_bare = True
+        return reading.__next__()
 
 
 @public("ztransport.sync")
@@ -26,16 +82,30 @@ class Subscription(Block[awaited.Subscription]):
     it any more.
     """
 
-    __slots__ = ("_messages", "_source")
+    __slots__ = ("_handling", "_messages", "_source")
 
-    def __init__(self, inner: awaited.Subscription, loop: BackgroundLoop) -> None:
+    def __init__(
+        self, inner: awaited.Subscription, loop: BackgroundLoop, handling: threading.local
+    ) -> None:
         super().__init__(inner, loop)
         self._source = Source(inner, inner._engine, loop, is_shared=True)
-        self._messages = Reading(self._source, inner._next, Message)
+        self._handling = handling
+        self._messages: _Items[Message] = self._items(Reader.take_message, Message)
 
-    def __iter__(self) -> Self:
+    def _items(self, take: Callable[[Reader], object], *wrap: Any) -> _Items[Any]:
+        inner, source, handling = self._inner, self._source, self._handling
+
+        def begin() -> tuple[Reader, Reading[Any]]:
+            # A drain waits for a handler anyway, and its thread outlives it.
+            is_handler = getattr(handling, "call", None) is not None
+            reader = inner._reader(None if is_handler else source.loop.threads.current(), has_ended)
+            return reader, Reading(source, take.__get__(reader), *wrap)
+
+        return _Items(begin)
+
+    def __iter__(self) -> Iterator[Message]:
         """Iterate over the messages."""
-        return self
+        return iter(self._messages)
 
     def __next__(self) -> Message:
         """Return the next message. An interrupted call consumes none."""
@@ -49,7 +119,7 @@ class Subscription(Block[awaited.Subscription]):
             for batch in subscription.batches():
                 print([message.payload for message in batch])
         """
-        return Reading(self._source, self._inner._messages, _wrap_batch)
+        return self._items(Reader.take_messages, _wrap_batch)
 
     def payloads(self) -> Iterator[list[bytes]]:
         """Iterate over lists of payloads, which is the fastest way to receive.
@@ -61,7 +131,7 @@ class Subscription(Block[awaited.Subscription]):
             for payloads in subscription.payloads():
                 print(b"".join(payloads))
         """
-        return Reading(self._source, self._inner._payloads)
+        return self._items(Reader.take_payloads)
 
     @property
     def subject(self) -> str:

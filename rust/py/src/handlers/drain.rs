@@ -3,6 +3,7 @@
 //! The engine sees only open requests and streams. It does not see the handler of a one-way
 //! message, nor one that outlives its caller. So the binding counts every handler that is queued or
 //! running, and holds the drain open until only those are left that wait for the drain themselves.
+//! The readers of subscriptions hold it too, and `_core/readers.py` decides for how long.
 
 use std::sync::atomic::Ordering;
 
@@ -57,6 +58,20 @@ impl Core {
             node.counters.abandoned += 1;
             !node.routes.is_stopped
         })
+    }
+
+    /// Holds a node's drain because a subscription has received messages, and wakes the drain's
+    /// tasks. They release it once they find no reader at work.
+    #[inline]
+    pub(crate) fn note_buffered(&mut self, key: NodeKey) {
+        if self.engine.is_draining(key) {
+            let mut drain_waiters = Vec::new();
+            self.update_drain(key, |node| {
+                node.is_reading = true;
+                drain_waiters = std::mem::take(&mut node.drain_waiters);
+            });
+            self.wake(drain_waiters);
+        }
     }
 
     /// Leaves a handler out of its node's drain. One that drains its own node would otherwise wait
@@ -145,12 +160,12 @@ impl Core {
         if !is_draining {
             return;
         }
-        let is_handling = node.awaited_handlers() > 0;
+        let is_working = node.is_working();
         if node.is_drained() {
             let drain_waiters = std::mem::take(&mut node.drain_waiters);
             self.wake(drain_waiters);
         }
-        self.engine.hold_drain(key, is_handling);
+        self.engine.hold_drain(key, is_working);
     }
 }
 

@@ -89,43 +89,6 @@ impl Inbox {
         self.state.lock().ledger.bytes()
     }
 
-    /// Takes the next message. Returns `None` if the buffer is empty, or if the task has run for so
-    /// long that it must first yield to the event loop.
-    fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        self.engine.get().check_caller(py)?;
-        let taken = self.state.with(|state| {
-            if state.payloads_only {
-                return Ok(None);
-            } else if state.items.is_empty() {
-                return state.nothing();
-            }
-            let may_go_on = self.engine.get().may_receive();
-            let Some(item) = may_go_on.then(|| state.items.pop_front()).flatten() else {
-                return Ok(None);
-            };
-            let bytes = item.bind(py).cast::<Message>()?.get().credit_bytes(py);
-            Ok(Some((item, state.ledger.take(bytes))))
-        })?;
-        let Some((item, due)) = taken else {
-            return self.check_messages(py).map(|()| None);
-        };
-        if !due.is_empty() {
-            self.release(py, due)?;
-        }
-        Ok(Some(item))
-    }
-
-    /// Takes all buffered messages; `None` if there are none.
-    fn _messages<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyList>>> {
-        self.check_messages(py)?;
-        self.take_all(py, false)
-    }
-
-    /// Takes the payloads of all buffered messages; `None` if there are none.
-    fn _payloads<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyList>>> {
-        self.take_all(py, true)
-    }
-
     /// Returns an awaitable that completes when there is a message to read, or the subscription
     /// ends.
     fn _readable(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
@@ -169,6 +132,43 @@ impl Inbox {
 }
 
 impl Inbox {
+    /// Takes the next message. Returns `None` if the buffer is empty, or if the task has run for so
+    /// long that it must first yield to the event loop.
+    #[inline]
+    pub(crate) fn next(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        self.engine.get().check_caller(py)?;
+        let taken = self.state.with(|state| {
+            if state.payloads_only {
+                return Ok(None);
+            } else if state.items.is_empty() {
+                return state.nothing();
+            }
+            let may_go_on = self.engine.get().may_receive();
+            let Some(item) = may_go_on.then(|| state.items.pop_front()).flatten() else {
+                return Ok(None);
+            };
+            let bytes = item.bind(py).cast::<Message>()?.get().credit_bytes(py);
+            Ok(Some((item, state.ledger.take(bytes))))
+        })?;
+        let Some((item, due)) = taken else {
+            return self.check_messages(py).map(|()| None);
+        };
+        if !due.is_empty() {
+            self.release(py, due)?;
+        }
+        Ok(Some(item))
+    }
+
+    /// Takes all buffered messages; `None` if there are none.
+    pub(crate) fn messages<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyList>>> {
+        self.check_messages(py)?;
+        self.take_all(py, false)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state.lock().closed
+    }
+
     pub(crate) fn unread(&self) -> usize {
         self.state.lock().items.len()
     }
@@ -208,7 +208,8 @@ impl Inbox {
         })
     }
 
-    fn take_all<'py>(
+    /// Takes all buffered messages, or their payloads; `None` if there are none.
+    pub(crate) fn take_all<'py>(
         &self,
         py: Python<'py>,
         as_payloads: bool,
@@ -355,9 +356,9 @@ impl Run {
             // Closing it again drops them and returns their credit.
             return inbox.get().close(py);
         }
-        match reader {
-            Some(_) => engine.get().with(py, |core| core.wake(reader)),
-            None => Ok(()),
-        }
+        engine.get().with(py, |core| {
+            core.wake(reader);
+            core.note_buffered(inbox.get().node);
+        })
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod drain;
 pub(crate) mod early;
 mod idle;
 pub(crate) mod inbox;
+pub(crate) mod inbox_reader;
 pub(crate) mod message;
 pub(crate) mod outcome;
 pub(crate) mod pool;

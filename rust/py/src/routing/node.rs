@@ -47,6 +47,8 @@ pub(crate) struct NodeEntry {
     pub(crate) drain_waiters: Vec<u64>,
     /// The number of handlers that are queued or running, in a task or a thread.
     pub(crate) handlers: i64,
+    /// Whether the drain waits for the readers of subscriptions.
+    pub(crate) is_reading: bool,
     pub(crate) excused: Vec<Excused>,
     /// The calls whose handlers have ever been excused. Their connections may end after the drain.
     pub(crate) once_excused: Vec<Py<PyAny>>,
@@ -78,9 +80,14 @@ impl NodeEntry {
         self.handlers - self.excused.len() as i64
     }
 
-    /// Whether the drain is complete: all connections have ended, and no handler is pending.
+    /// Whether a drain must wait for a handler, or for the reader of a subscription.
+    pub(crate) fn is_working(&self) -> bool {
+        self.awaited_handlers() > 0 || self.is_reading
+    }
+
+    /// Whether the drain is complete: all connections have ended, and no work is pending.
     pub(crate) fn is_drained(&self) -> bool {
-        self.drained && self.awaited_handlers() <= 0
+        self.drained && !self.is_working()
     }
 
     /// Returns the binding's state for a node. It borrows only the engine, so that the caller can

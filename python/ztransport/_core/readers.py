@@ -1,0 +1,111 @@
+"""Tracks the tasks and threads that read a node's subscriptions, so that a drain waits for them.
+
+A reader is at work from taking a message until it asks for the next. A ``for`` loop shows its end by
+dropping its iterator. A *bare* read, with ``anext`` or ``next``, does not show whether another will
+follow. So its caller counts as a reader until it ends, or has not read for a long time.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from weakref import WeakSet, ref
+
+from ztransport._ztransport import Inbox, InboxReader
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+Item = TypeVar("Item")
+
+BARE_READ_SECONDS: Final = 30
+"""A caller whose last bare read was this long before a drain began has stopped reading."""
+
+
+class ReadingLoop:
+    """A token that lives as long as the iterators of a caller's loops over a subscription."""
+
+    __slots__ = ("__weakref__", "creator")
+
+    def __init__(self, creator: object) -> None:
+        self.creator = creator
+        """The caller that has made the iterator. `asyncio.wait_for` reads in a short-lived task."""
+
+
+class Reader(InboxReader):
+    """The reads of one caller, which is a task or a thread, from one subscription."""
+
+    __slots__ = ("__weakref__", "_caller", "_has_ended", "_loop")
+
+    _caller: object
+    _has_ended: Callable[[Any], bool]
+    _loop: ref[ReadingLoop] | None
+
+    def __new__(cls, inbox: Inbox, caller: object, has_ended: Callable[[Any], bool]) -> Self:
+        """Create the reader of ``caller``, for which ``has_ended`` tells whether it has ended."""
+        reader = super().__new__(cls, inbox)
+        reader._caller, reader._has_ended, reader._loop = caller, has_ended, None
+        return reader
+
+    def begin_loop(self, creator: object) -> ReadingLoop:
+        """Return the token that the iterator of a new loop must keep."""
+        loop = self._running_loop() or ReadingLoop(creator)
+        self._loop, self.is_bare = ref(loop), False
+        return loop
+
+    async def read(self, take: Callable[[Reader], Item | None]) -> Item:
+        """Return the next item of ``take``. A cancelled call consumes none."""
+        while (item := take(self)) is None:
+            await self.inbox._readable()
+        return item
+
+    def caller(self) -> object:
+        """Return the task or thread that may read again; `None` if it has ended."""
+        loop = self._running_loop()
+        callers = [self._caller] if loop is None else [self._caller, loop.creator]
+        return next((each for each in callers if not (each is None or self._has_ended(each))), None)
+
+    def is_working(self, seconds_away_max: float) -> bool:
+        """Whether it has a message in hand or waiting, and has not stopped reading."""
+        is_recent = self.is_bare and self.seconds_away <= seconds_away_max
+        return (is_recent or self._running_loop() is not None) and self.is_busy
+
+    def _running_loop(self) -> ReadingLoop | None:
+        return None if self._loop is None else self._loop()
+
+
+class Readers:
+    """The readers of one node's subscriptions. Any thread may add one."""
+
+    def __init__(self) -> None:
+        self.subscriptions: WeakSet[Inbox] = WeakSet()
+        self._readers: set[ref[Reader]] = set()
+        """A `WeakSet` could not be iterated while another thread adds to it."""
+        self._excused: list[object] = []
+        self._drain_began: float | None = None
+
+    def add(self, reader: Reader) -> None:
+        """Make drains wait for a reader, for as long as something else refers to it."""
+        self._readers.add(ref(reader, self._readers.discard))
+
+    @contextmanager
+    def excusing(self, callers: Iterable[object]) -> Iterator[None]:
+        """Leave out these tasks or threads, which wait for a drain and so cannot read."""
+        callers = list(callers)
+        self._excused += callers
+        try:
+            yield
+        finally:
+            for caller in callers:
+                self._excused.remove(caller)
+
+    def count_working(self) -> int:
+        """Return the number of readers that a drain must wait for now."""
+        now = time.monotonic()
+        if self._drain_began is None:
+            self._drain_began = now
+        seconds_away_max = BARE_READ_SECONDS + now - self._drain_began
+        readers = filter(None, (reader() for reader in self._readers.copy()))
+        callers = [each.caller() for each in readers if each.is_working(seconds_away_max)]
+        return sum(caller is not None and caller not in self._excused for caller in callers)

@@ -1,0 +1,207 @@
+"""A drain waits for the tasks that read a subscription, and for no subscription without one."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from tests.support.backends import AsyncioBackend, every_backend, open_node
+from tests.support.waiting import until
+from ztransport._backends.base import running
+from ztransport._core import readers
+
+SENT = [b"%d" % number for number in range(5)]
+PATIENCE = 3_600
+
+
+@asynccontextmanager
+async def filled(backend):
+    """Yield a node, and its subscription with the messages of a sender that has left."""
+    async with open_node(backend, drain_timeout=0) as node:
+        events = node.subscribe("events")
+        async with open_node(backend, None) as sender:
+            await (await sender.connect(node.address)).send_many("events", SENT)
+        yield node, events
+
+
+async def by_loop(events, store):
+    async for message in events:
+        await store([message.payload])
+
+
+async def by_anext(events, store):
+    while True:
+        await store([(await anext(events)).payload])
+
+
+async def by_batches(events, store):
+    async for batch in events.batches():
+        await store([message.payload for message in batch])
+
+
+async def by_next_payloads(events, store):
+    while True:
+        await store(await anext(events.payloads()))
+
+
+async def by_anext_and_then_loop(events, store):
+    await store([(await anext(events)).payload])
+    await by_loop(events, store)
+
+
+async def by_wait_for(events, store):
+    while True:
+        await store([(await asyncio.wait_for(anext(events), PATIENCE)).payload])
+
+
+async def by_wait_for_an_iterator(events, store):
+    await by_wait_for(aiter(events), store)
+
+
+async def check_reader_finishes_and_can_call(backend, read):
+    async def store(payloads):
+        await running().sleep(0.008)
+        peer = await node.connect(database.address)
+        stored.extend(await peer.request_many("put", payloads))
+
+    stored = []
+    async with (
+        open_node(backend) as database,
+        filled(backend) as (node, events),
+        backend.tasks() as tasks,
+    ):
+        database.handle("put", lambda message: message.payload)
+        cancel = tasks.start(lambda: read(events, store))
+        assert await node.drain(PATIENCE)
+        assert stored == SENT
+        cancel()
+
+
+@every_backend
+@pytest.mark.parametrize(
+    "read", [by_loop, by_anext, by_batches, by_next_payloads, by_anext_and_then_loop]
+)
+async def test_a_drain_waits_for_a_reader_which_can_still_make_calls(backend, read):
+    await check_reader_finishes_and_can_call(backend, read)
+
+
+@pytest.mark.parametrize("read", [by_wait_for, by_wait_for_an_iterator])
+def test_a_drain_waits_for_a_reader_that_reads_in_short_lived_tasks(read):
+    backend = AsyncioBackend()
+    backend.run(lambda: check_reader_finishes_and_can_call(backend, read))
+
+
+@every_backend
+async def test_a_drain_waits_for_the_reader_of_a_message_that_arrives_during_it(backend):
+    async def store(payloads):
+        await running().sleep(0.02)
+        stored.append(await (await node.connect(sender.address)).request("put", payloads[0]))
+
+    stored = []
+    async with open_node(backend) as node, open_node(backend) as sender, backend.tasks() as tasks:
+        sender.handle("put", lambda message: message.payload)
+        events = node.subscribe("events")
+        cancel = tasks.start(lambda: by_loop(events, store))
+        peer = await sender.connect(node.address)
+        peer.send_nowait("events", b"last")
+        assert await node.drain(PATIENCE)
+        assert stored == [b"last"]
+        cancel()
+
+
+@every_backend
+async def test_a_drain_waits_for_a_reader_that_is_the_parent_of_its_task(backend):
+    async def store(payloads):
+        await running().sleep(0.008)
+        stored.extend(payloads)
+
+    async def stop():
+        assert await node.drain(PATIENCE)
+        events.close()
+
+    stored = []
+    async with filled(backend) as (node, events), backend.tasks() as tasks:
+        tasks.start(stop)
+        await by_loop(events, store)
+    assert stored == SENT
+
+
+@every_backend
+@pytest.mark.parametrize("left_by", ["break", "return", "close", "time"])
+async def test_a_task_that_has_stopped_reading_delays_no_drain(backend, left_by, monkeypatch):
+    async def read():
+        if left_by == "break":
+            async for _ in events:
+                break
+        else:
+            await anext(events)
+        has_read.set()
+        if left_by != "return":
+            await backend.sleep_forever()
+
+    has_read = backend.Event()
+    async with filled(backend) as (node, events), backend.tasks() as tasks:
+        cancel = tasks.start(read)
+        await has_read.wait()
+        if left_by == "close":
+            events.close()
+        elif left_by == "time":
+            monkeypatch.setattr(readers, "BARE_READ_SECONDS", -10)
+        assert await node.drain(PATIENCE)
+        cancel()
+
+
+@every_backend
+async def test_a_drain_does_not_wait_for_its_own_task_which_can_read_the_rest(backend):
+    async with filled(backend) as (node, events):
+        async for _ in events:
+            assert await node.drain(PATIENCE)
+            break
+        assert await anext(events.payloads()) == SENT[1:]
+
+
+@every_backend
+async def test_a_drain_does_not_wait_for_a_reader_that_waits_for_its_task(backend):
+    async with filled(backend) as (node, events):
+        await anext(events)
+        async with backend.tasks() as tasks:
+            tasks.start(lambda: node.drain(PATIENCE))
+        assert node._is_drained
+
+
+@every_backend
+async def test_a_reader_that_hangs_makes_the_drain_time_out_and_is_logged(backend, caplog):
+    async with filled(backend) as (node, events), backend.tasks() as tasks:
+        cancel = tasks.start(lambda: by_loop(events, lambda _: backend.sleep_forever()))
+        assert not await node.drain(0.03)
+        assert "4 one-way messages are still with the readers" in caplog.text
+        cancel()
+
+
+@every_backend
+async def test_a_drain_goes_on_by_itself_once_the_reader_is_done(backend):
+    may_store = backend.Event()
+    async with filled(backend) as (node, events), backend.tasks() as tasks:
+        cancel = tasks.start(lambda: by_loop(events, lambda _: may_store.wait()))
+        assert not await node.drain(0.01, cancel=False)
+        assert not node._is_drained
+        may_store.set()
+        await until(lambda: node._is_drained)
+        cancel()
+
+
+@every_backend
+async def test_a_cancelled_close_still_waits_for_the_reader(backend):
+    async def store(payloads):
+        await running().sleep(0.008)
+        stored.extend(payloads)
+
+    stored = []
+    async with filled(backend) as (node, events), backend.tasks() as tasks:
+        node._drain_timeout = PATIENCE
+        tasks.start(lambda: by_loop(events, store))
+        cancel = tasks.start(node.aclose)
+        await until(lambda: stored)
+        cancel()
+        await until(lambda: node._is_closed)
+        assert stored == SENT
