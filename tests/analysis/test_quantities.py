@@ -11,6 +11,7 @@ READ = {
     "connections": lambda profile: profile.custom.connections,
     "rtt": lambda profile: profile.rtt_s,
     "p99": lambda profile: profile.p99_s,
+    "rejected_max": lambda profile: profile.rejected_max,
 }
 
 
@@ -25,7 +26,12 @@ READ = {
         ("rate", [123.456], 123.456),
         ("connections", ["1k", "1,000", " 1000 "], 1_000),
         ("rtt", ["500us", "500 \N{MICRO SIGN}s", "0.5ms", ".0005", 0.0005], 0.0005),
-        ("p99", ["5ms", "5,000us", "0.005", "5.0000ms"], 0.005),
+        ("p99", ["5ms", "5,000us", "0.005", "5.0000ms", "5.000ms"], 0.005),
+        ("rtt", ["12.345ms", "12.345 ms", "12345us"], 0.012345),
+        ("size", ["1.125MiB", "1.125 M"], 1_179_648),
+        ("size", ["1.024 kB", "1.0009KiB"], 1_024),
+        ("size", ["1.2KiB", "1.2k", "1.2289kB"], 1_228),
+        ("rejected_max", ["1.000%", "1.000 %", "1%", "0.01"], 0.01),
     ],
 )
 def test_every_spelling_of_a_size_rate_or_duration_gives_the_same_value(name, forms, value):
@@ -40,10 +46,11 @@ def test_every_spelling_of_a_size_rate_or_duration_gives_the_same_value(name, fo
         ("rate", "12.500/s", "12.5 or 12500"),
         ("size", "4.096", "4.096 or 4096"),
         ("size", "100.000B", "100 or 100000"),
-        ("size", "1.024 kB", "1.024 or 1024"),
+        ("size", "1.024 bytes", "1.024 or 1024"),
         ("connections", "1.000", "1 or 1000"),
         ("rate", "1.500k", "1.5 or 1500"),
-        ("p99", "1.000ms", "1 or 1000"),
+        ("connections", "1.000k", "1 or 1000"),
+        ("rtt", "12.345", "12.345 or 12345"),
         ("duration", "3.600", "3.6 or 3600"),
         ("p99", "5", "5ms or 5s"),
     ],
@@ -58,7 +65,13 @@ def test_an_ambiguous_number_is_rejected_with_an_error_that_shows_both_interpret
 @pytest.mark.parametrize("name", READ)
 @pytest.mark.parametrize("form", ["", "-1", "500,1000", "1,5", "1e999", "9" * 5_000, "nan", "4x"])
 def test_a_malformed_quantity_is_rejected_naming_its_flag(name, form):
-    with pytest.raises(BenchError, match=f"^--{name} "):
+    with pytest.raises(BenchError, match=f"^--{name.replace('_', '-')} "):
+        profile_of(Settings(**{name: form}))
+
+
+@pytest.mark.parametrize(("name", "form"), [("rate", "1.250,5"), ("size", "1.5B"), ("size", "1.5")])
+def test_a_number_without_a_valid_reading_is_offered_none(name, form):
+    with pytest.raises(BenchError, match="give messages per second|must be a whole number"):
         profile_of(Settings(**{name: form}))
 
 

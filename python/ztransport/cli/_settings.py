@@ -123,10 +123,7 @@ class Setting:
     def _parse_one(self, value: object) -> Any:
         if self.kind.parse is str and not isinstance(value, str):
             raise ValueError("must be one string, in quotation marks")
-        text = _text(value)
-        if isinstance(value, float) and isinstance(toml_float(text), str):
-            text += "0"  # The file has 1.1250, which is not ambiguous.
-        return self.kind.parse(text)
+        return self.kind.parse(_text(value))
 
 
 def under(heading: str, *settings: Setting) -> tuple[Setting, ...]:

@@ -34,7 +34,6 @@ def _bounded(value: Number) -> Number:
 
 
 def _quantity(text: str, units: Mapping[str, int], expected: str) -> Fraction:
-    quantities.check_unambiguous(text)
     if (value := quantities.parse(text, units)) is None:
         raise ValueError(expected)
     return _bounded(value)
