@@ -17,6 +17,7 @@ ONE_BLOCK = "one block"
 OTHER_SIZES = "other sizes"
 OTHER_CONCURRENCY = "other concurrency"
 OTHER_CLOCKS = "other clocks"
+OTHER_PRIORITY = "other priority"
 UNEQUAL_SIDES = "unequal sides"
 
 
@@ -37,6 +38,8 @@ def find(runs: tuple[Run, Run], judged: Sequence[Change], threshold: float) -> I
         yield OTHER_CONCURRENCY
     if any(has_other_clocks(runs, change) for change in judged):
         yield OTHER_CLOCKS
+    if any(change.has_other_priority for change in judged):
+        yield OTHER_PRIORITY
     if pair_analysis.are_paired(a, b) and pair_analysis.may_hide_loss(runs, judged, threshold):
         yield UNEQUAL_SIDES
 

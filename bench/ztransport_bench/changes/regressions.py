@@ -198,7 +198,8 @@ def _find_losses(
         is_loss = change.is_worse_than(threshold) and change.is_confirmed(threshold, len(changes))
         # The conclusion of `--before` does not cover the p99.
         is_excused = conclusion and conclusion.excuses_loss and change.metric != st.P99
-        if is_loss and not is_excused and not blind_spots.has_other_clocks(runs, change):
+        is_unequal = change.has_other_priority or blind_spots.has_other_clocks(runs, change)
+        if is_loss and not is_excused and not is_unequal:
             regressions.append(change)
         elif is_loss or change.may_be_worse_than(threshold):
             doubts.append(change)

@@ -75,6 +75,8 @@ class Change:
     """
     is_uncorrected: bool = False
     """Whether the runs have a reference, but none that they share under this load."""
+    has_other_priority: bool = False
+    """Whether this is a p99, and only one run had a high priority, which moves no other figure."""
     _by_round: Estimate | None = None
     """With `--before`, the ratio with an interval from single rounds instead of generations."""
 
@@ -340,6 +342,7 @@ def compare_sides(
 ) -> Iterator[Change]:
     """Compare each figure of one workload and load. `with_cpu` adds a closed loop's CPU time."""
     old, new = sides
+    priorities_differ = old.scene.has_high_priority != new.scene.has_high_priority
     compared_metrics = list(metrics_of(old.scene))
     if with_cpu:
         compared_metrics.append(st.CPU)
@@ -369,6 +372,7 @@ def compare_sides(
                 allowance=_concurrency_allowance(sides, before, after),
                 _stalled=stalled_us(old_figure.median, after) if metric == st.P99 else 0.0,
                 is_uncorrected=has_reference and not is_corrected,
+                has_other_priority=priorities_differ and metric == st.P99,
             )
 
 

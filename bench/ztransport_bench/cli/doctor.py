@@ -16,7 +16,7 @@ import trio
 from ztransport._backends import trio_fallbacks
 from ztransport._ztransport import built_with
 from ztransport_bench import proxies
-from ztransport_bench.host import cpu, environment, generator, machine, software
+from ztransport_bench.host import cpu, environment, generator, machine, priority, software
 from ztransport_bench.host.placement import placement, siblings_of
 from ztransport_bench.record.validity import FOREIGN_SHARE_MAX, STEAL_SHARE_MAX
 
@@ -109,6 +109,20 @@ def _load() -> Iterator[Finding]:
         )
     else:
         yield Finding(GOOD, "steal", f"the host takes {spent.steal_share:.1%} of the cores")
+
+
+def _priority() -> Iterator[Finding]:
+    if obstacle := priority.obstacle():
+        yield Finding(
+            WARNING,
+            "priority",
+            "other programs decide the p99, so the built-in workloads compare the p90",
+            f"a high priority would let them compare the p99, but {obstacle}",
+        )
+    else:
+        yield Finding(
+            GOOD, "priority", "the built-in workloads get a high one, and compare the p99"
+        )
 
 
 def _speed() -> Iterator[Finding]:
@@ -216,6 +230,7 @@ def _proxies() -> Iterator[Finding]:
 CHECKS: tuple[Callable[[], Iterator[Finding]], ...] = (
     _cores,
     _load,
+    _priority,
     _speed,
     _heat,
     _memory,

@@ -61,6 +61,7 @@ class Window:
     in_flight: int | None = None
     seconds_asked: float | None = None
     seconds_planned: float = 0
+    high_priority: bool = False
 
     # What became of the messages.
     seconds: float
@@ -83,6 +84,7 @@ class Window:
     cpu_us: Mapping[str, float | None]
     between: Between | None = None
     followers: Followers | None = None
+    server_memory_bytes: int | None = None
     steal_share: float | None
     foreign_share: float | None = None
     generator_busy_share: float | None

@@ -18,6 +18,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
+from statistics import median_low
 from typing import Any
 
 from ztransport_bench.host.placement import ROLES
@@ -155,7 +156,8 @@ class Costs:
     the gRPC statuses other than OK by name.
 
     The `added_` figures are the paired differences from plaintext. In open loop, `overall` pools
-    the interleaved windows with none left out, and `unbroken` is the variant's sustained load.
+    the interleaved windows with none left out, and `unbroken` is the variant's sustained load. At
+    high priority, the p99 of `overall` leaves out the disturbed windows, as `p99_us` does.
     """
 
     variant: str
@@ -198,6 +200,8 @@ class Costs:
     """Carried, saturated, overloaded or not measured. Sustained load decides the overload."""
     followers_cpu_us: float | None = None
     """With several brokers, the part of the role "broker" that is not the first one's."""
+    server_memory_bytes: int | None = None
+    """The resident memory of the servers' side, as the median of the blocks."""
     _is_behind: bool = False
     """Whether the short windows alone show an overload."""
     _is_mostly_late: bool = False
@@ -210,7 +214,7 @@ class Costs:
 
     @property
     def _judged_p99_us(self) -> Estimate | None:
-        """The p99 that reports show. Like a budget, it leaves no short window out."""
+        """The p99 that reports show, and by which short windows meet a budget."""
         return self.overall.p99_interval if self.overall else None
 
     @property
@@ -236,6 +240,8 @@ class Scene:
     comparisons: list[Comparison]
     baseline: str = PLAIN
     """The variant that the others are compared with."""
+    has_high_priority: bool = False
+    """Whether a high priority kept other programs from the cores, so that p99s compare."""
 
     @property
     def has_targets(self) -> bool:
@@ -525,7 +531,8 @@ def _summarise_scene(run: Run, windows: Sequence[Window], limits: Limits) -> Sce
         all_costs.append(row.costs(variant, baseline_row, blocks, sustained_loads, limits))
 
     title = scenario.titles.get(workload, workload)
-    scene = Scene(workload, title, load, rate, all_costs, floors, comparisons, baseline)
+    is_raised = all(window.high_priority for window in windows)
+    scene = Scene(workload, title, load, rate, all_costs, floors, comparisons, baseline, is_raised)
     return replace(scene, costs=[_with_additions(scene, costs) for costs in all_costs])
 
 
@@ -705,6 +712,15 @@ class Row:
             return mean
         return mean.scaled(baseline_mean.median * ratio.median / mean.median)
 
+    def _pool_windows(self, limits: Limits) -> Tail | None:
+        """Pool all windows. A p99 at high priority is to show no other program's delays."""
+        tail = tails.pool_windows(self._windows, self._manifest, limits)
+        if tail is None or not all(window.high_priority for window in self._windows):
+            return tail
+        if p99 := self.latencies.get(P99):
+            return replace(tail, p99_us=p99.value, p99_interval=p99.estimate())
+        return replace(tail, p99_interval=None)
+
     def costs(
         self,
         variant: str,
@@ -757,6 +773,7 @@ class Row:
             server_cpu_us=means[SERVER_CPU],
             role_cpu_us=role_cpu_us,
             followers_cpu_us=followers_cpu_us,
+            server_memory_bytes=_median_memory_bytes(windows),
             throughput=throughput,
             bytes_per_second=bytes_per_second,
             in_flight=windows[0].in_flight,
@@ -766,12 +783,19 @@ class Row:
             response_us=_percentiles_us(self._response),
             service_us=_percentiles_us(service),
             send_delay_us=_percentiles_us(send_delay),
-            overall=tails.pool_windows(windows, self._manifest, limits),
+            overall=self._pool_windows(limits),
             unbroken=tails.pool_windows(sustained_loads, self._manifest, limits),
             _is_mostly_late=utilisation.get("is_overloaded", False),
             **outcomes,
             **utilisation,
         )
+
+
+def _median_memory_bytes(windows: Sequence[Window]) -> int | None:
+    """Other load changes no memory, but a window with errors may have lost a process."""
+    usable = [window for window in windows if validity.counts(window, rough=True)]
+    sizes = [window.server_memory_bytes for window in usable if window.server_memory_bytes]
+    return median_low(sizes) if sizes else None
 
 
 def _count_by_reason(windows: Sequence[Window]) -> dict[str, int]:

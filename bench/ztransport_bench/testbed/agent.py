@@ -17,7 +17,7 @@ from ztransport_bench import proxies
 from ztransport_bench.host import activity, cpu, environment, machine, tls_settings
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.logs import ServerLog
-from ztransport_bench.host.memory import Sampler
+from ztransport_bench.host.memory import Gauge, Sampler
 from ztransport_bench.host.placement import Placement, placement, spare_core
 from ztransport_bench.host.processes import LOOPBACK, Program, needing_room, scratch_folder
 from ztransport_bench.host.user_server import UserServer
@@ -486,11 +486,16 @@ class Agent:
             self._supply.note(self._spec, result)
         return result
 
-    def read(self, variant: Variant, entry: str) -> cpu.Reading | None:
-        """Read the CPU clocks of this host's processes for a variant; None if it has none."""
+    def pids_of(self, variant: Variant, entry: str) -> dict[str, list[int]]:
+        """Return this host's processes that take part in a variant's window, by role."""
         pids = self._stack(variant).pids_of(entry)
         if self._generator is not None:
             pids["generator"] = [self.generator.role.pid]
+        return pids
+
+    def read(self, variant: Variant, entry: str) -> cpu.Reading | None:
+        """Read the CPU clocks of this host's processes for a variant; None if it has none."""
+        pids = self.pids_of(variant, entry)
         if not pids:
             return None
         cores = self._site.cores(variant)
@@ -501,6 +506,12 @@ class Agent:
         if deployment := self._deployments.get(variant.name):
             reading.cpu_ns["broker"] = deployment.tree.cpu_ns()
         return replace(reading, cores=cores)
+
+    def server_memory_bytes(self, variant: Variant, entry: str) -> int:
+        """Read the resident memory of a variant's servers and their proxies on this host."""
+        if deployment := self._deployments.get(variant.name):
+            return Gauge(deployment.tree.pids).read()
+        return self._stack(variant).server_memory_bytes(entry)
 
     def watch_memory(self, variant: Variant, entry: str) -> None:
         """Start sampling the memory of a variant's brokers."""

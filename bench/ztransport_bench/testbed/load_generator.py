@@ -80,6 +80,10 @@ class Asked:
     """Each round has other arrival times, but the topic and connections of its `seed`."""
     is_sustained: bool = False
     """Whether this is the final sustained load, which is recorded for each second."""
+    has_high_priority: bool = False
+    """Whether its processes get a high priority, as `host/priority.py` describes."""
+    reads_memory: bool = False
+    """Whether the servers' memory is read at its end, which takes a few milliseconds."""
     repeats_bodies: bool = False
     """Whether it sends the messages of the window before it, which the other side had."""
     _probe_after_s: float | None = None
@@ -203,6 +207,8 @@ class Measured:
     """The server's memory in each second of a sustained load."""
     followers: Mapping[str, object] | None = None
     """What the record says of the followers, if there are any."""
+    server_memory_bytes: int = 0
+    """The resident memory of the servers' side at the end; 0 if it was not read."""
 
 
 def merged(results: Sequence[Result]) -> Result:

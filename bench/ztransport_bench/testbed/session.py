@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Self
 
-from ztransport_bench.host import cpu, tls_settings
+from ztransport_bench.host import cpu, priority, tls_settings
 from ztransport_bench.host.errors import BenchError, ClientError, HandlerError, InvalidMeasurement
 from ztransport_bench.host.placement import placement
 from ztransport_bench.plan.payloads import Bodies
@@ -568,16 +568,18 @@ class Session:
         if spec.is_sustained:
             broker.watch_memory(spec.variant, spec.work.via)
         self._settle(spec)
-        before = self._read_clocks(spec)
-        for agent in generators:
-            agent.go()
-        for agent in generators:
-            agent.wait_end()
-        at_last_reply = self._read_clocks(spec)
+        with priority.raised(self._pids_to_raise(spec)):
+            before = self._read_clocks(spec)
+            for agent in generators:
+                agent.go()
+            for agent in generators:
+                agent.wait_end()
+            at_last_reply = self._read_clocks(spec)
         is_whole = self._settle(spec)
         after = self._read_clocks(spec) if is_whole else at_last_reply
         for host, reading in after.items():
             self._recent[host].append(cpu.spent(before[host], reading))
+        server_memory_bytes = self._read_memory(spec)  # The result may close the connections.
         result = merged([agent.result() for agent in generators])
         if is_whole and spec.rate is None:
             late = cpu.spent(at_last_reply[broker.name], after[broker.name])
@@ -588,12 +590,30 @@ class Session:
             self._idle_since[spec.variant.key] = after[broker.name]
         spent = cpu.combined([cpu.pooled(self._recent[host]) for host in before], result["seconds"])
         measured = Measured(
-            result, spent, self.negotiated, 1.0, _describe_idle_use(between), memory
+            result,
+            spent,
+            self.negotiated,
+            between=_describe_idle_use(between),
+            memory_bytes=memory,
+            server_memory_bytes=server_memory_bytes,
         )
         if not spec.variant.followers:
             return measured
         facts = self._followers.described(spec, result, spent, between, is_whole=is_whole)
         return replace(measured, followers=facts)
+
+    def _pids_to_raise(self, spec: Asked) -> list[int]:
+        """List the processes that get a high priority. Only a run on one machine has any."""
+        if not spec.has_high_priority:
+            return []
+        pids_by_role = self.hosts.broker.pids_of(spec.variant, spec.work.via)
+        return [pid for pids in pids_by_role.values() for pid in pids]
+
+    def _read_memory(self, spec: Asked) -> int:
+        if not spec.reads_memory:
+            return 0
+        agents = self.hosts.all
+        return sum(agent.server_memory_bytes(spec.variant, spec.work.via) for agent in agents)
 
     def _settle(self, spec: Asked) -> bool:
         """Let followers finish, since they work after the replies. Return whether any did."""

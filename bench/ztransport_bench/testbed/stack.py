@@ -14,7 +14,8 @@ import psutil
 from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.logs import ServerLog
-from ztransport_bench.host.placement import COUNTED_AS, FOLLOWERS, Placement
+from ztransport_bench.host.memory import Gauge
+from ztransport_bench.host.placement import COUNTED_AS, FOLLOWERS, ON_CLIENT, Placement
 from ztransport_bench.host.processes import (
     ANSWER_S_MAX,
     LOOPBACK,
@@ -151,6 +152,18 @@ class Stack:
         for role in FOLLOWERS:
             programs[role] = self.programs.get(role)
         return {role: program for role, program in programs.items() if program}
+
+    def server_memory_bytes(self, entry: str) -> int:
+        """Add up the resident memory of the brokers, gateway and proxies behind an entry."""
+        brokers = self.brokers_of(entry)
+        total = 0
+        for role, pids in self.pids_of(entry).items():
+            broker = brokers.get(role)
+            if isinstance(broker, UserServer):  # It may have started processes since.
+                total += Gauge(broker.tree.pids).read()
+            elif role in COUNTED_AS and role not in ON_CLIENT:
+                total += Gauge(pids.copy).read()
+        return total
 
     def launch_brokers(self, site: Site, entry: str, host: str, *, tapped: bool) -> None:
         """Do the part of `start_brokers` that does not wait for them.
