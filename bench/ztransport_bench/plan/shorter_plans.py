@@ -10,9 +10,7 @@ from ztransport_bench.plan.workloads import SINGLE_RATE, VERDICT_BLOCKS, Profile
 
 BLOCKS = (24, 12, VERDICT_BLOCKS)
 """Beyond the first count, longer windows narrow an interval as much, and keep the record small."""
-ESSENTIAL = (variants.PLAIN, variants.TWINS[0], variants.TLS, f"proxy-tls:{variants.AUTO}")
-ESSENTIAL_WITH_FOLLOWERS = (*ESSENTIAL[:-1], f"proxy-{variants.SIDECARS}:{variants.AUTO}")
-"""Of the proxies, only a mesh encrypts the hop between brokers."""
+_WITHOUT_PROXY = (variants.PLAIN, variants.TWINS[0], variants.TLS)
 
 
 def longer_plans(profile: Profile) -> list[Profile]:
@@ -41,8 +39,7 @@ def _shorten(plan: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> I
         plan = replace(plan, sweep=(plan.sweep[0],), latency_rate=rate, closed_factors=(1.0, 1.0))
         yield plan
     if not keeps_variants:
-        kept = ESSENTIAL_WITH_FOLLOWERS if plan.custom and plan.custom.followers else ESSENTIAL
-        plan = replace(plan, variants=kept, has_one_proxy=True)
+        plan = _with_essential_variants(plan)
         yield plan
     for count in BLOCKS:
         plan = replace(plan, blocks=min(count, plan.blocks))
@@ -53,7 +50,21 @@ def _shorten(plan: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> I
     ranked = sorted(plan.workloads, key=lambda name: plan.row(name).role is None)
     for dropped in reversed(ranked[1:]):
         plan = replace(plan, workloads=tuple(name for name in plan.workloads if name != dropped))
+        if not keeps_variants:
+            plan = _with_essential_variants(plan)
         yield plan
+
+
+def _with_essential_variants(plan: Profile) -> Profile:
+    """Keep TLS, and a proxy that encrypts the same hops. In a cluster, only the mesh does."""
+    kept = list(_WITHOUT_PROXY)
+    if plan.groups - {variants.CLUSTER}:
+        kept.append(f"proxy-{variants.TLS}:{variants.AUTO}")
+    if variants.CLUSTER in plan.groups:
+        kept.append(f"proxy-{variants.SIDECARS}:{variants.AUTO}")
+    dropped = [name for name in plan.variants if name not in kept]
+    cut_variants = tuple(dict.fromkeys([*plan.cut_variants, *dropped]))
+    return replace(plan, variants=tuple(kept), cut_variants=cut_variants, has_one_proxy=True)
 
 
 def _has_all_variants(plan: Profile) -> bool:
