@@ -39,7 +39,8 @@ def paragraphs(result: Result) -> list[str]:
         tables.append(markdown.table_with_text_columns([title, *headers], rows, text_columns=(0,)))
     remarks = [cells.legend(all_cells, sweep.baseline), *_generator_limits(sizes)]
     remarks += results.doubts([costs for scene in scenes(sizes) for costs in scene.costs])
-    return [size_tables.advice(result), *tables, " ".join(remarks).strip()]
+    advice = f"{size_tables.advice(result)} {size_tables.costly_sizes(sizes)}".strip()
+    return [advice, *tables, " ".join(remarks).strip()]
 
 
 def _generator_limits(sizes: Sweeps) -> Iterator[str]:

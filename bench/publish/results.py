@@ -9,7 +9,13 @@ from ztransport_bench.plan.variants import TWINS
 from ztransport_bench.report.format import cells, markdown, words
 from ztransport_bench.report.tables import added_costs, summary_tables, workload_tables
 from ztransport_bench.report.tables.summary_tables import Column
-from ztransport_bench.report.text import capacity_text, conditions, core_notes, recommendation_text
+from ztransport_bench.report.text import (
+    capacity_text,
+    conditions,
+    core_notes,
+    recommendation_text,
+    tail_text,
+)
 from ztransport_bench.result import Result
 from ztransport_bench.stats import coverage, scene_names
 from ztransport_bench.stats import statistics as st
@@ -53,7 +59,7 @@ def main_table(summary: Summary, *, with_changes: bool) -> list[str]:
         column_cells = [cells.cell_of(column.scene, name, column.metric) for name in variants]
         all_cells += column_cells
         unit = cells.unit_of(column_cells, column.metric)
-        if unit and column.metric != st.P99:
+        if unit and not any(cell.interval for cell in column_cells):
             unit = "µs"  # The changes are in µs, so the figures are too.
         texts = []
         for variant, cell in zip(variants, column_cells, strict=True):
@@ -62,17 +68,25 @@ def main_table(summary: Summary, *, with_changes: bool) -> list[str]:
                 text += f"<br>{difference}"
             texts.append(text)
         texts_by_title[_column_title(column)] = texts
+    if memory := summary_tables.memory_texts(sweep, variants):
+        texts_by_title["Server<br>memory, MiB"] = memory
+    caption = _main_caption(sweep, variants, all_cells)
+    return [table_from_columns(texts_by_title), caption]
 
-    caption = []
+
+def _main_caption(sweep: Sweep, variants: Sequence[str], all_cells: Sequence[cells.Cell]) -> str:
+    caption = list(tail_text.sentences(sweep))
     if sweep.stated:
         rate = f"{sweep.stated.rate:,.0f} requests a second"
         caption.append(f"Latency and CPU time are per request, at {rate}.")
         caption.append("CPU time includes the proxies, and falls as more requests share a wake-up.")
+    if summary_tables.memory_texts(sweep, variants):
+        caption.append("Memory is the resident memory of the servers and their proxies.")
     if legend := cells.legend(all_cells, sweep.baseline):
         caption.append(legend)
     if st.MTLS in sweep.variants and st.MTLS not in variants:
         caption.append("Mutual TLS is within noise of TLS.")
-    return [table_from_columns(texts_by_title), " ".join(caption)]
+    return " ".join(caption)
 
 
 def _row_title(sweep: Sweep, variant: str) -> str:
@@ -263,7 +277,7 @@ def _change(scene: Scene, variant: str, metric: str) -> str:
     if variant == st.PLAIN or comparison is None or scene.obstacle(variant, st.PLAIN):
         return ""
     is_significant = cells.is_significant(comparison)
-    if metric == st.THROUGHPUT:
+    if metric == st.THROUGHPUT or (metric == st.P99 and scene.has_high_priority):
         return (words.with_reach if is_significant else words.change_range)(comparison.ratio)
     added = added_costs.added_us(scene, variant, metric)
     if added is None:

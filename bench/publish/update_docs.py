@@ -6,9 +6,9 @@ first mark names. A record must be of a clean commit, and have enough blocks for
 whose check failed says so.
 A default run may have at most 10 % disturbed windows. The runs in the folder extra beside it whose
 names begin with second-processor or arm are compared with it.
-A run of several rates or sizes, of gRPC alone, or of what the costs consist of, replaces only its
-own section. So does a comparison of only the workloads of brokers, the gateway, blocking calls, the
-codec or handlers, or with one request for each wake-up.
+A run of several rates or sizes, of gRPC alone, of what the costs consist of, or whose name begins
+with memory, replaces only its own section. So does a comparison of only the workloads of brokers,
+the gateway, blocking calls, the codec or handlers, or with one request for each wake-up.
 """
 
 from __future__ import annotations
@@ -27,11 +27,20 @@ from comparisons.contenders import published, tables
 from comparisons.membership import table as membership_table
 from comparisons.sim import overview as sim_overview
 from comparisons.zeebe import table as zeebe_table
-from publish import answers, breakdown, curve, publishable, readme, results, second_processor
+from publish import (
+    answers,
+    breakdown,
+    connection_memory,
+    curve,
+    publishable,
+    readme,
+    results,
+    second_processor,
+)
 from ztransport_bench import record as records
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.record import open_run
-from ztransport_bench.report.text import comparison_sentences, conditions
+from ztransport_bench.report.text import comparison_sentences, conditions, handshake_notes
 from ztransport_bench.result import Result, evaluate
 from ztransport_bench.stats import size_groups, statistics
 from ztransport_bench.stats.statistics import Scene, Summary
@@ -299,6 +308,9 @@ def _missed(finding: Mapping[str, str]) -> str:
 def _sections_of_run(record: Path, result: Result) -> list[tuple[Path, str]]:
     summary = result.summary
     publishable.check_run(record, summary, _shown(summary))
+    if connection_memory.is_memory(record):
+        table, caption = connection_memory.paragraphs(record, summary)
+        return [(PAGE, _paragraphs("memory", record, [table, f"{_own_origin(summary)} {caption}"]))]
     if result.sizes:
         advice, *rest = curve.paragraphs(result)
         parts = [advice, f"![{_SIZES_TITLE}]({_SIZES_CHART.name})", *rest, _own_origin(summary)]
@@ -332,7 +344,10 @@ def _sections_of_default_run(record: Path, result: Result) -> list[tuple[Path, s
     if grpc_scene(summary):
         texts.append(grpc(record, summary))
     for name, (workload, unit) in results.QUESTIONS.items():
-        paragraphs = results.question(_published_sweep(summary, workload), unit)
+        sweep = _published_sweep(summary, workload)
+        paragraphs = results.question(sweep, unit)
+        if sweep.closed:
+            paragraphs += handshake_notes.key_exchange(summary.manifest, [sweep.closed])
         texts.append(_paragraphs(name, record, paragraphs))
     return [(README, costs(record, result, others)), *((PAGE, text) for text in texts)]
 
@@ -452,7 +467,7 @@ def _publish_run(record: Path) -> None:
     result = evaluate(open_run(record))
     # Both may refuse the run, so nothing is written before both are built.
     texts = _sections_of_run(record, result)
-    charts = dict(_charts_of_run(result.summary))
+    charts = {} if connection_memory.is_memory(record) else dict(_charts_of_run(result.summary))
     for page, written in texts:
         _write(page, written)
     for path, chart in charts.items():

@@ -15,6 +15,7 @@ from ztransport_bench.verdict import gate
 from ztransport_bench.verdict.decision import combine_sizes, decide
 from ztransport_bench.verdict.judged import Judged
 from ztransport_bench.verdict.outcomes import Outcome
+from ztransport_bench.verdict.sizing import Sizing, estimate_servers
 
 
 @dataclass(frozen=True)
@@ -66,6 +67,13 @@ class Result:
             return gate.worst(part.check for part in self.sizes.values())
         cost = self.change.conclusion.cost if self.change else None
         return gate.judge_run(self.summary, self.main, cost)
+
+    @cached_property
+    def sizing(self) -> Sizing | None:
+        """The servers that `rate` needs; None if the run has no rate to plan with."""
+        if self.rate is None:
+            return None
+        return estimate_servers(self.asking(budget_s=self.budget_s).main, self.rate)
 
     def of_workload(self, workload: str) -> Judged:
         """Return the decision for one workload alone."""

@@ -33,7 +33,7 @@ def test_the_figures_are_those_of_the_page_even_if_captions_repeat(tmp_path):
     labels = re.findall('<svg role="img" aria-label="(.*?)"', render(runs._result))
     assert "CPU time of a call" in labels
     assert [caption.removesuffix(" (2)") for caption in charts(runs)] == [
-        *map(html.unescape, labels)
+        *map(html.unescape, labels[1:])  # The page has the leading chart in two layouts.
     ]
 
 
@@ -97,10 +97,12 @@ def test_a_path_draws_each_link_by_its_security_from_left_to_right(variant, link
     assert all(start < end for start, end in (line.get_xdata() for line in path))
 
 
-def test_a_figure_that_beats_plaintext_by_chance_has_the_mark_and_no_bar():
+def test_a_figure_that_beats_plaintext_by_chance_has_the_mark():
     figure = lead_chart.chart(summary_of({"plain": 100, "tls": 99.8}))
-    assert "|TLS in the process|client|gateway|broker|~|1.00 ms ~|~|" in texts_of(figure)
-    assert len(bars_of(figure)) == 4
+    assert "|TLS in the process|client|gateway|broker|10,000 ~|1.00 ms ~|100 µs ~|" in texts_of(
+        figure
+    )
+    assert len(bars_of(figure)) == 6
 
 
 def test_a_saturated_variant_has_that_word_and_no_bar():
@@ -109,11 +111,30 @@ def test_a_saturated_variant_has_that_word_and_no_bar():
     assert len(bars_of(figure)) == 4
 
 
-def test_only_a_cluster_that_compares_variants_at_one_rate_has_the_leading_chart(tmp_path):
+def test_only_a_run_that_compares_variants_at_one_rate_has_the_leading_chart():
     assert lead_chart.chart(summary_of(rates=(RATE, 2 * RATE))) is None
     assert lead_chart.chart(summary_of(rates=())) is None
     assert lead_chart.chart(summary_of({"plain": 100, "plain-twin-1": 100})) is None
-    assert lead_chart.chart(load(swept(tmp_path / "run", COSTS, rates=[20_000])).summary()) is None
+
+
+def test_a_single_brokers_page_opens_with_the_leading_chart(tmp_path):
+    runs = load(swept(tmp_path / "run", COSTS | {NGINX: 10.0}, rates=[20_000]))
+    texts = texts_of(lead_chart.chart(runs.summary()))
+    assert "|TLS in the process|client|broker|" in texts
+    assert "|TLS at nginx|client|nginx|broker|" in texts
+    text = render(runs._result)
+    assert text.index('<figure class="lead">') < text.index('<p class="recommendation">')
+
+
+def test_the_chart_of_throughput_wraps_a_long_title_above_its_bars():
+    title = "calls of producers_and_workers:client, served by logbroker:setup under asyncio"
+    run = run_of()
+    run.manifest["scenario"]["titles"] = {"cluster-echo": title}
+    (panel,) = drawings.by_caption(evaluate(run))["Throughput"].axes
+    heading = panel.texts[:3]
+    assert " ".join(text.get_text() for text in heading).startswith(f"{title}, 64 in flight plain")
+    first_bar = panel.containers[0][0].get_window_extent()
+    assert heading[-1].get_window_extent().y0 > first_bar.y1 + 2
 
 
 def test_the_leading_chart_comes_before_the_released_ones_and_is_transparent():

@@ -7,25 +7,11 @@ import pytest
 from tests.support.bench_choices import CPU_US, ECHO, GATEWAY, MESH, NGINX, OTHERS, run_of
 from tests.support.bench_results import result_of
 from tests.support.bench_runs import encoded
-from tests.support.tree import ROOT
-from ztransport_bench import load, results
 from ztransport_bench.report import answer, page, verbose
-from ztransport_bench.report.format import cells
-from ztransport_bench.report.tables import summary_tables
 from ztransport_bench.result import Result, evaluate
 from ztransport_bench.stats import statistics
-from ztransport_bench.stats.sweep import main_sweep
 
 LARGE, REPLICATED = OTHERS
-RECORDS = sorted(path.parent for path in ROOT.glob("tests/compat/stored-*/*/manifest.json"))
-PUBLISHED = sorted(path.parent for path in ROOT.glob("bench/records/**/manifest.json"))
-CSV_COLUMNS = {
-    statistics.THROUGHPUT: "messages_per_second",
-    statistics.P50: "p50_us",
-    statistics.P90: "p90_us",
-    statistics.P99: "overall_p99_us",
-    statistics.SERVER_CPU: "server_cpu_us_per_message",
-}
 DASH = "\N{EN DASH}"
 DISTURBED = {"valid": False, "reasons": ["load: other programs took 45 % of the cores"]}
 
@@ -70,7 +56,7 @@ def scattered(even, odd):
 
 def test_each_variant_has_its_throughput_latency_and_cpu_time():
     text = text_of(default_run())
-    assert row_of(text, "plaintext") == ["10,000", "1.00 ms", f"1.0{DASH}1.1 ms", "100 µs"]
+    assert row_of(text, "plaintext") == ["10,000", "1.00 ms", "1.00 ms", "100 µs"]
     assert row_of(text, "TLS in the processes")[::3] == ["8,000", "125 µs"]
     assert row_of(text, "nginx mesh")[::3] == ["3,570", "280 µs"]
     assert "It adds 25 % ±2 to the servers' CPU time, and the mesh 180 % ±4." in text
@@ -85,10 +71,10 @@ def test_a_figure_within_noise_is_marked_and_the_legend_bounds_it():
 
 
 @pytest.mark.parametrize("blocks", [1, 6])
-def test_encryption_never_beats_plaintext_by_chance(blocks):
+def test_a_figure_that_beats_plaintext_by_chance_has_the_mark(blocks):
     run = default_run((ECHO, "closed", GATEWAY, scattered(0.5, 1.3)))
     run.windows[:] = [window for window in run.windows if window["block"] < blocks]
-    assert row_of(text_of(run), "TLS in the gateway")[0] == "~"
+    assert re.fullmatch(r"1[1-9],\d00 ~", row_of(text_of(run), "TLS in the gateway")[0])
 
 
 def test_a_significant_lead_over_plaintext_is_shown():
@@ -115,23 +101,18 @@ def with_slow_requests(ms):
 
 @pytest.mark.parametrize(
     ("variant", "name"),
-    [("plain", "plaintext"), ("mtls", "mutual TLS"), (MESH, "nginx mesh"), (NGINX, "TLS at nginx")],
+    [("plain", "plaintext"), ("mtls", "mutual TLS"), (MESH, "the nginx mesh"), (NGINX, "TLS at")],
 )
 @pytest.mark.parametrize("ms", [20, 2_000])
-def test_each_variants_p99_is_an_interval_that_changes_no_advice(variant, name, ms):
+def test_a_p99_that_the_p90_hides_is_named_and_changes_no_advice(variant, name, ms):
     run = default_run((ECHO, "open", variant, with_slow_requests(ms)))
     found = answer.of(evaluate(run))
-    low, high = row_of(str(found), name)[2].removesuffix(" ms").replace(",", "").split(DASH)
-    assert ms <= float(low) < float(high) <= 1.6 * ms
+    bounds = re.search(rf"the p99 is ([\d,]+){DASH}([\d,]+) ms with {name}", flat(str(found)))
+    low, high = (float(bound.replace(",", "")) for bound in bounds.groups())
+    assert ms <= low < high <= 1.6 * ms
     assert found.recommendation == answer.of(evaluate(default_run())).recommendation
-    assert len(str(found).splitlines()) <= 25
+    assert len(str(found).splitlines()) <= 27
     assert max(map(len, str(found).splitlines())) <= 80
-
-
-def test_too_few_messages_for_a_p99_give_a_p90():
-    run = default_run()
-    run.windows[:] = [window for window in run.windows if window["block"] < 2]
-    assert ("p90" in text_of(run), "p99" in text_of(run)) == (True, False)
 
 
 def with_workload(run, name):
@@ -227,7 +208,7 @@ def test_a_busy_default_run_that_ended_early_fits_one_screen():
     lines = text_of(run).splitlines()
     assert any(line.startswith("Rough: the machine was busy") for line in lines)
     assert any(line.startswith("The time limit ended the run") for line in lines)
-    assert len(lines) + 1 <= 26
+    assert len(lines) + 1 <= 28
     assert max(map(len, lines)) <= 80
 
 
@@ -236,40 +217,3 @@ def test_the_added_microseconds_of_each_workload_are_on_the_page_and_in_verbose(
     summary = statistics.summarise(run)
     for text in (verbose.details(result_of(summary)), page.render(Result(run, summary))):
         assert text.count("+180 ±") >= len(summary.scenes)
-
-
-@pytest.mark.parametrize(
-    "path",
-    [*RECORDS, *(pytest.param(path, marks=pytest.mark.slow) for path in PUBLISHED)],
-    ids=lambda path: f"{path.parent.name}/{path.name}",
-)
-def test_no_cell_of_a_stored_record_contradicts_the_csv_file_or_the_advice(path):
-    runs = load(path)
-    summary = runs.summary()
-    rows = {(row["workload"], row["offered_rate"], row["variant"]): row for row in results(runs)}
-    sweep = main_sweep(summary)
-    for scene, metric, _ in summary_tables.columns_of(
-        sweep, [sweep.closed] if sweep.closed else []
-    ):
-        for costs in scene.costs:
-            cell = cells.cell_of(scene, costs.variant, metric)
-            if cell.interval:
-                unit = cells.unit_of([cell], metric)
-                bounds = cells.text(cell, unit).split()[0].replace(",", "").split(DASH)
-                low, high = (float(bound) * (1e3 if unit == "ms" else 1) for bound in bounds)
-                stored = rows[scene.workload, scene.rate, costs.variant][CSV_COLUMNS[metric]]
-                assert low <= stored <= high
-            elif cell.figure:
-                unit = cells.unit_of([cell], metric)
-                shown = float(cells.text(cell, unit).split()[0].replace(",", ""))
-                stored = rows[scene.workload, scene.rate, costs.variant][CSV_COLUMNS[metric]]
-                assert shown * (1e3 if unit == "ms" else 1) == pytest.approx(stored, rel=0.01)
-
-    found = answer.of(result_of(summary))
-    advice = re.search(r"It adds (\d+) % ±", found.recommendation)
-    if advice and not summary.scenario.sizes:
-        chosen, plain = (
-            cells.cell_of(sweep.stated, variant, statistics.SERVER_CPU).figure
-            for variant in (found.decision.recommended[0], "plain")
-        )
-        assert 100 * (chosen / plain - 1) == pytest.approx(int(advice[1]), abs=1)

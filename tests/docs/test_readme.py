@@ -72,7 +72,7 @@ def test_the_readme_and_its_chart_show_the_summary_of_an_undisturbed_run():
     assert len(rows) >= 5
     assert [row for row in rows if row not in printed] == []
     chart = (ROOT / update_docs._LEAD_CHART).read_text(encoding="utf-8")
-    for throughput, _, median, _, cpu_time in rows:
+    for throughput, _, median, _, cpu_time, *_ in rows:
         assert [cell for cell in (throughput, median, cpu_time) if f">{cell}<" not in chart] == []
 
 

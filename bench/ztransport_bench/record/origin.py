@@ -22,6 +22,13 @@ def workload_description(manifest: Record, workload: str) -> Record:
     return scenario.sizes.get(workload) or scenario.custom
 
 
+def pattern(manifest: Record, workload: str) -> str | None:
+    """Return a workload's messaging pattern; None if the record does not tell."""
+    if preset := load_workloads().get(workload):
+        return preset.pattern
+    return workload_description(manifest, workload).get("pattern")
+
+
 def payload_bytes(manifest: Record, workload: str) -> int | None:
     """Return the size of a workload's requests; None if the record does not tell."""
     if preset := load_workloads().get(workload):

@@ -27,7 +27,7 @@ from ztransport_bench.stats import intervals, staircase_steps
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Comparison, Costs, Scene, Summary
 
-__all__ = ["MANY_CLIENTS", "Sweep", "grpc_scene", "main_sweep", "paired", "sweep_of"]
+__all__ = ["MANY_CLIENTS", "Sweep", "grpc_scene", "main_sweep", "paired", "sweep_of", "tail_metric"]
 
 MANY_CLIENTS = "connections-64-x1"
 """The workload that earlier default runs lead with."""
@@ -71,6 +71,8 @@ class Sweep:
     workload: str = ""
     is_cluster: bool = False
     is_echo: bool = False
+    has_users_code: bool = False
+    """Whether the user's handler, client or targets took part."""
     cores: int = 1
     """The number of cores that the servers had, without any that only a proxy had."""
     has_gateway: bool = False
@@ -144,6 +146,13 @@ class Sweep:
     def mesh(self) -> str | None:
         """The name of the fastest variant with sidecars."""
         return self.best(st.PROXY_SIDECARS)
+
+    @property
+    def main_encrypted(self) -> str | None:
+        """The variant that stands for the cost of TLS: the simplest of the most encrypted."""
+        preferred = (st.TLS, st.MTLS, self.mesh, GATEWAY_TLS, *self.proxies, EDGE)
+        measured = [name for name in preferred if name and name in self.variants]
+        return measured[0] if measured and not self.has_targets else None
 
     def is_encrypted(self, variant: str) -> bool:
         """Whether a variant is known to have a TLS hop."""
@@ -274,7 +283,8 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
     server_cores = recorded_cores.server_cores(manifest, workload)
     proxy_core = recorded_cores.core_of(manifest, workload, "server_proxy")
     is_publishing = "publish" in scenario.custom.get("pattern", workload)
-    does_work = bool(scenario.custom.get("handler") or scenario.targets) or workload == CLUSTER_JSON
+    has_users_code = bool(scenario.custom.get("handler") or scenario.targets)
+    does_work = has_users_code or workload == CLUSTER_JSON
     return Sweep(
         title=scenes[0].title if scenes else "Nothing is measured yet",
         closed=closed_loops[0] if closed_loops else None,
@@ -286,6 +296,7 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         has_gateway=recorded_cores.has_gateway(manifest, workload),
         is_cluster=workload in scenario.cluster,
         is_echo=not does_work and not is_publishing,
+        has_users_code=has_users_code,
         is_publishing=is_publishing,
         budget_s=summary._limits.p99_budget_s,
         has_targets=bool(scenario.targets),
@@ -334,6 +345,18 @@ def _all_carry(results: Sequence[Costs]) -> bool:
     if encrypted and all(costs.server_is_saturated for costs in encrypted):
         return False
     return not any(costs._is_behind for costs in results)
+
+
+def tail_metric(scenes: Iterable[Scene]) -> str:
+    """Return the highest percentile that compares the variants in all of these results.
+
+    At normal priority, other programs decide a p99, and only the p90 repeats.
+    """
+    for scene in scenes:
+        has_p99 = all(costs.p99_us for costs in scene.costs if costs.completed)
+        if not (scene.has_high_priority and has_p99):
+            return st.P90
+    return st.P99
 
 
 def paired(scene: Scene | None, own: str, other: str, metric: str) -> Comparison | None:

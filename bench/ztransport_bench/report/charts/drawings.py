@@ -23,7 +23,7 @@ from ztransport_bench.report.charts import (
 )
 from ztransport_bench.report.format import words
 from ztransport_bench.report.tables.workload_tables import closed_scenes
-from ztransport_bench.report.text import capacity_text, core_notes, size_tables
+from ztransport_bench.report.text import capacity_text, core_notes, size_tables, tail_text
 from ztransport_bench.result import Result
 from ztransport_bench.stats import scene_names, size_groups
 from ztransport_bench.stats.statistics import Summary
@@ -142,9 +142,10 @@ def _draw_variants(result: Result) -> Iterator[Drawing]:
         else:
             figures.update(against_rate)
     figures = {CAPACITY: plots.capacity(result.main), **figures}
+    marks = [plots.MARKS, plots.STEPS] if sweep._steps else [plots.MARKS]
     remarks = {
         THROUGHPUT: core_notes.sentences(summary.manifest, closed_scenes(summary, sweep)),
-        TAIL: f"{plots.MARKS} {plots.STEPS}" if sweep._steps else plots.MARKS,
+        TAIL: " ".join([*marks, *tail_text.priority_notes(sweep.rates)]),
         CAPACITY: capacity_text.STAIRCASE,
     }
     for number, (caption, figure) in enumerate(figures.items()):

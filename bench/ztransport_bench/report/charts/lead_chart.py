@@ -23,7 +23,7 @@ from ztransport_bench.record import recorded_cores
 from ztransport_bench.report.charts import plots, style
 from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.tables import summary_tables
-from ztransport_bench.report.text import conditions, core_notes, summary_warnings
+from ztransport_bench.report.text import conditions, core_notes, handshake_notes, summary_warnings
 from ztransport_bench.stats import coverage, scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
@@ -75,7 +75,7 @@ class _Layout(NamedTuple):
 
 
 def chart(summary: Summary) -> Figure | None:
-    """Draw the chart; None unless the run compares a cluster's variants at one rate."""
+    """Draw the chart; None unless the run compares its own variants at one rate."""
     return _draw(summary, is_narrow=False)
 
 
@@ -86,7 +86,7 @@ def narrow_chart(summary: Summary) -> Figure | None:
 
 def _draw(summary: Summary, *, is_narrow: bool) -> Figure | None:
     sweep = main_sweep(summary)
-    if not sweep.is_cluster or sweep.stated is None or sweep.asks_capacity:
+    if sweep.has_targets or sweep.stated is None or sweep.asks_capacity:
         return None
     if summary.scenario.sizes or summary.scenario.ladder:
         return None
@@ -96,8 +96,7 @@ def _draw(summary: Summary, *, is_narrow: bool) -> Figure | None:
     if len(variants) < 2:
         return None
 
-    brokers = recorded_cores.broker_count(summary.manifest, sweep.workload)
-    paths = {variant: _path(variant, brokers) for variant in variants}
+    paths = {variant: _path(summary, sweep, variant) for variant in variants}
     columns = list(_columns(sweep, table_columns, variants))
     layout = _lay_out(list(paths.values()), len(columns), is_narrow=is_narrow)
     with style.applied(plots.STYLE):
@@ -113,14 +112,18 @@ def _draw(summary: Summary, *, is_narrow: bool) -> Figure | None:
     return figure
 
 
-def _path(variant: str, brokers: int) -> list[_Stop]:
+def _path(summary: Summary, sweep: Sweep, variant: str) -> list[_Stop]:
     """List the processes that a request passes. All brokers share the last box."""
+    brokers = recorded_cores.broker_count(summary.manifest, sweep.workload)
+    entry = "gateway" if sweep.has_gateway else "broker"
     stops = [_Stop("client", "client")]
-    for process in replace(VARIANTS[variant], is_cluster=True).path("gateway"):
+    for process in replace(VARIANTS[variant], is_cluster=sweep.is_cluster).path(entry):
         role = process.role
-        is_proxy = role.program == "proxy"
-        if is_proxy:
+        is_proxy = role.program in ("proxy", "edge")
+        if role.program == "proxy":
             label = words.proxy(variant).removeprefix("the built-in ")
+        elif role.program == "broker" and sweep.workload in summary.scenario.grpc:
+            label = "server"
         elif role == topology.INNER_BROKER and brokers > 1:
             label = f"{brokers} brokers"
         else:
@@ -166,6 +169,7 @@ def _notes(
         notes.append("The brokers reach each other as the gateway reaches them.")
     notes += summary_warnings.troubles(summary, scenes)
     notes += conditions.setting(summary)
+    notes += handshake_notes.key_exchange(summary.manifest, scenes)
     notes.append(core_notes.sentences(summary.manifest, scenes))
     if any(scene.rough for scene in scenes):
         notes.append("Other load disturbed the run, so the figures are rough.")

@@ -16,6 +16,7 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, NullLocator
 
+from ztransport.cli._terminal import printable
 from ztransport_bench.plan.variants import TWINS
 from ztransport_bench.report.charts import style
 from ztransport_bench.report.format import cells, words
@@ -46,7 +47,10 @@ PLOT_INCHES = 2.7
 BAR_INCHES = 0.19
 HEADING_BARS = 2.1
 """The height of the heading above a group of bars, in bars."""
-HEADING_CHARACTERS_MAX = 54
+LINE_BARS = 0.9
+"""The height of a line of that heading."""
+HEADING_CHARACTERS_MAX = 52
+SUBTITLE_CHARACTERS_MAX = 64
 SHARES = {share: name for name, share in metrics.SHARES.items()}
 """The metric of each percentile: 0.5 is "p50"."""
 MARKS = "Vertical lines are 95 % intervals. A ring marks overload, and a star sustained load."
@@ -164,7 +168,7 @@ def overview(summary: Summary) -> Figure | None:
     groups = _throughput_changes(summary)
     if not groups:
         return None
-    heights_in_bars = [HEADING_BARS + len(changes) + 0.5 for _, changes in groups]
+    heights_in_bars = [_heading_bars(scene) + len(changes) + 0.5 for scene, changes in groups]
     all_changes = [change for _, changes in groups for change in changes]
     with style.applied(STYLE):
         height = 0.55 + BAR_INCHES * sum(heights_in_bars)
@@ -224,22 +228,34 @@ def drawn(change: Comparison) -> Estimate:
     return ratio if ratio.has_verdict else replace(ratio, high=ratio.median)
 
 
-def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comparison]) -> None:
-    """Draw a workload's title at `top`, and below it a bar for each variant's throughput."""
-    title = words.shortened(
-        scene_names.with_concurrency(scene.title, scene), HEADING_CHARACTERS_MAX
-    )
+def _heading(scene: Scene) -> tuple[list[str], list[str]]:
+    """Return the lines of a workload's title, and those that state its baseline."""
+    title = scene_names.with_concurrency(scene.title, scene)
     baseline_rate = _throughput_text(scene, scene.baseline)
     subtitle = f"{words.way(scene.baseline)}: {baseline_rate} a second"
     if is_generator_bound(scene, scene.baseline):
         subtitle += ", limited by the load generator"
+    title_lines = textwrap.wrap(printable(title), HEADING_CHARACTERS_MAX)
+    return title_lines, textwrap.wrap(printable(subtitle), SUBTITLE_CHARACTERS_MAX)
 
+
+def _heading_bars(scene: Scene) -> float:
+    """Return the height of a workload's heading, with the gap above its first bar."""
+    title_lines, subtitle_lines = _heading(scene)
+    return LINE_BARS * (len(title_lines) + len(subtitle_lines)) + 0.7
+
+
+def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comparison]) -> None:
+    """Draw a workload's title at `top`, and below it a bar for each variant's throughput."""
+    title_lines, subtitle_lines = _heading(scene)
     edges = panel.get_yaxis_transform()
     text_style: dict[str, Any] = {"va": "center", "fontsize": 9, "in_layout": False}
-    panel.text(0, top + 0.3, title, transform=edges, weight="bold", **text_style)
-    panel.text(0, top + 1.2, words.shortened(subtitle, 64), transform=edges, **text_style)
+    for number, line in enumerate([*title_lines, *subtitle_lines]):
+        weight = "bold" if number < len(title_lines) else "normal"
+        middle = top + 0.3 + LINE_BARS * number
+        panel.text(0, middle, line, transform=edges, weight=weight, **text_style)
 
-    first = top + HEADING_BARS + 0.2
+    first = top + _heading_bars(scene) + 0.2
     panel.plot([1, 1], [first - 0.5, first + len(changes) - 0.5], ":", color=INK, linewidth=1)
     for number, change in enumerate(changes):
         place = first + number

@@ -1,14 +1,14 @@
 """The rules for one cell of the summary, which the leading chart follows too.
 
 A cell has one absolute figure: plaintext's, times the variant's paired ratio to plaintext, as in
-the CSV file. Noise can put that figure ahead of plaintext's, which a reader would take for a gain.
+the CSV file. Noise can put that figure ahead of plaintext's, and only the mark then keeps a reader
+from taking it for a gain.
 
 - A significant difference, the baseline and the control show their figure.
 - A figure within noise of the baseline gets `MARK`.
-- One that is ahead of plaintext, but not significantly, is left out: the mark stands alone.
 - With too few samples for a verdict, a figure stands unmarked, unless it is ahead of plaintext.
 - An overloaded variant, or a saturated one in a comparison, shows that word.
-- A p99 is its interval, and is compared with nothing: a few stalls decide it.
+- At normal priority, a p99 is its interval, and is compared with nothing: a few stalls decide it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ _LARGE_COST = 0.1
 _METRIC_NAMES = {
     st.THROUGHPUT: "throughput",
     st.P50: "the median",
-    st.P90: "p90",
+    st.P90: "the p90",
+    st.P99: "the p99",
     st.SERVER_CPU: "CPU time",
 }
 
@@ -64,7 +65,7 @@ def cell_of(scene: Scene, variant: str, metric: str) -> Cell:
     figure = figure_of(scene.of(variant), metric)
     if state == terms.NOT_MEASURED or not figure:
         return Cell(word=words.UNKNOWN)
-    if metric == st.P99:
+    if metric == st.P99 and not scene.has_high_priority:
         return Cell(figure, interval=p99_interval(scene.of(variant)))
     baseline = figure_of(scene.of(scene.baseline), metric)
     if variant in (scene.baseline, *TWINS):
@@ -77,11 +78,10 @@ def cell_of(scene: Scene, variant: str, metric: str) -> Cell:
     is_implausible = is_ahead and not scene.has_targets
     comparison = scene.between(variant, scene.baseline, metric)
     if comparison is None or not has_enough_samples(comparison):
-        return Cell(hidden_cost=math.inf) if is_implausible else Cell(figure)
+        return Cell(figure, hidden_cost=math.inf) if is_implausible else Cell(figure)
     if is_significant(comparison) and (comparison.ratio.has_verdict or not is_implausible):
         return Cell(figure)
-    shown = None if is_implausible else figure
-    return Cell(shown, hidden_cost=_worst_cost(comparison), metric=metric)
+    return Cell(figure, hidden_cost=_worst_cost(comparison), metric=metric)
 
 
 def figure_of(costs: Costs | None, metric: str) -> float | None:
@@ -140,9 +140,9 @@ def unit_of(cells: Iterable[Cell], metric: str) -> str:
 
 
 def text(cell: Cell, unit: str) -> str:
-    """Format a cell: "43,300", "340 µs ~", "~", an interval or a word."""
+    """Format a cell: "43,300", "340 µs ~", an interval or a word."""
     if cell.figure is None:
-        return cell.word or MARK
+        return cell.word
     scale = 1_000 if unit == "ms" else 1
     if cell.interval:
         low, high = (bound / scale for bound in cell.interval)
@@ -162,6 +162,11 @@ def _round(value: float) -> str:
     three_digits = float(f"{value:.3g}")
     decimals = 0 if three_digits >= 50 else 2 - math.floor(math.log10(three_digits))
     return f"{three_digits:,.{decimals}f}"
+
+
+def mebibytes(byte_count: int | None) -> str:
+    """Format memory in whole MiB, without the unit."""
+    return f"{byte_count / 2**20:,.0f}" if byte_count else words.UNKNOWN
 
 
 def legend(cells: Iterable[Cell], baseline: str) -> str:

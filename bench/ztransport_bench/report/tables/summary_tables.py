@@ -12,12 +12,19 @@ from ztransport_bench.report.tables import workload_tables
 from ztransport_bench.stats import scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene
-from ztransport_bench.stats.sweep import EVERY_HOP, FIRST_HOP, Sweep, paired
+from ztransport_bench.stats.sweep import EVERY_HOP, FIRST_HOP, Sweep, paired, tail_metric
 
 GROUP_TITLES = {EVERY_HOP: "Every hop encrypted", FIRST_HOP: "First hop only"}
 UNSURE = "unsure"
+_ROOMY_COLUMNS_MAX = 4
+"""With more columns and that of memory, only brief headings fit the terminal."""
 _LATENCY_TITLES = {st.P50: "median", st.P90: "p90", st.P99: "p99"}
-_METRIC_TITLES = {st.P50: "median latency", st.SERVER_CPU: "server CPU"}
+_METRIC_TITLES = {
+    st.P50: "median latency",
+    st.P90: "p90 latency",
+    st.P99: "p99 latency",
+    st.SERVER_CPU: "server CPU",
+}
 
 IsReady = Callable[[Scene], bool]
 """Says whether a load's figures may be shown yet. A provisional result hides the others."""
@@ -52,7 +59,7 @@ def always_ready(_: Scene) -> bool:
 
 
 def by_variant(sweep: Sweep, closed: Sequence[Scene], is_ready: IsReady = always_ready) -> Table:
-    """Tabulate each variant's throughput in the `closed` loops, its latency and its CPU time."""
+    """Tabulate each variant's throughput in the `closed` loops, latency, CPU time and memory."""
     columns = columns_of(sweep, closed)
     variants = rows_of(sweep, columns)
     table = []
@@ -62,6 +69,10 @@ def by_variant(sweep: Sweep, closed: Sequence[Scene], is_ready: IsReady = always
     for column, column_cells in zip(columns, table, strict=True):
         unit = cells.unit_of(column_cells, column.metric)
         texts.append([cells.text(cell, unit) for cell in column_cells])
+    headings = [column.heading for column in columns]
+    if memory := memory_texts(sweep, variants):
+        texts.append(memory)
+        headings = _with_memory_heading(headings)
 
     rows = []
     group = ""
@@ -69,24 +80,46 @@ def by_variant(sweep: Sweep, closed: Sequence[Scene], is_ready: IsReady = always
     for number, variant in enumerate(variants):
         if has_groups and sweep.choice_of(variant) != group:
             group = sweep.choice_of(variant)
-            rows.append([GROUP_TITLES[group], *("" for _ in columns)])
+            rows.append([GROUP_TITLES[group], *("" for _ in headings)])
         indent = "  " if group else ""
         rows.append([indent + row_name(sweep, variant), *(column[number] for column in texts)])
 
+    remark = " ".join(_remarks(sweep, columns, variants))
+    return Table(Grid(["", *headings], rows), remark, [cell for column in table for cell in column])
+
+
+def memory_texts(sweep: Sweep, variants: Sequence[str]) -> list[str]:
+    """Format each variant's memory under the load of its CPU time; empty if none is known."""
+    scene = sweep.stated or sweep.closed
+    sizes = []
+    for variant in variants:
+        costs = scene.of(variant) if scene else None
+        sizes.append(costs.server_memory_bytes if costs else None)
+    return [cells.mebibytes(size) for size in sizes] if any(sizes) else []
+
+
+def _with_memory_heading(headings: Sequence[Heading]) -> list[Heading]:
+    """Append the memory's heading, which joins the group of the CPU time if space is short."""
+    *others, last = headings
+    if len(headings) > _ROOMY_COLUMNS_MAX and last.choice == _METRIC_TITLES[st.SERVER_CPU]:
+        load = str(last)
+        return [*others, Heading.of("CPU", load), Heading.of("MiB", load)]
+    return [*headings, Heading.of("MiB", "memory")]
+
+
+def _remarks(sweep: Sweep, columns: Sequence[Column], variants: Sequence[str]) -> list[str]:
     remarks = []
     if st.MTLS in _variants_in(columns) and st.MTLS not in variants:
         remarks.append("Mutual TLS is within noise of TLS.")
     if any(column.metric == st.SERVER_CPU for column in columns):
+        memory = " and MiB is memory" if memory_texts(sweep, variants) else ""
         proxies = ", with the proxies" if any(map(words.proxy, variants)) else ""
-        remarks.append(f"Server CPU is per {sweep.singular_noun}{proxies}.")
+        remarks.append(f"Server CPU is per {sweep.singular_noun}{memory}{proxies}.")
         if sweep.has_targets and sweep.has_cpu_times:
             remarks.append("It includes the work for other clients.")
     if sweep.client:
         remarks += _client_cpu_remark(sweep, variants)
-    headers = ["", *(column.heading for column in columns)]
-    return Table(
-        Grid(headers, rows), " ".join(remarks), [cell for column in table for cell in column]
-    )
+    return remarks
 
 
 def _client_cpu_remark(sweep: Sweep, variants: Sequence[str]) -> list[str]:
@@ -112,7 +145,7 @@ def columns_of(sweep: Sweep, closed: Sequence[Scene]) -> list[Column]:
         columns.append(Column(scene, st.THROUGHPUT, Heading.of(title, f"{sweep.noun} a second")))
     if sweep.stated:
         rate = f"at {sweep.stated.rate or 0:,.0f}/s"
-        for metric in _latency_metrics(sweep.stated):
+        for metric in latency_metrics(sweep, [sweep.stated]):
             heading = Heading.of(_LATENCY_TITLES[metric], f"latency {rate}")
             columns.append(Column(sweep.stated, metric, heading))
         columns.append(Column(sweep.stated, st.SERVER_CPU, Heading.of(rate, "server CPU")))
@@ -122,10 +155,16 @@ def columns_of(sweep: Sweep, closed: Sequence[Scene]) -> list[Column]:
     return [column for column in columns if _has_content(column)]
 
 
-def _latency_metrics(scene: Scene) -> list[str]:
-    """Choose the median and the p99, or the p90 if there are too few messages for a p99."""
-    has_p99 = any(cells.figure_of(costs, st.P99) for costs in scene.costs)
-    return [st.P50, st.P99 if has_p99 else st.P90]
+def latency_metrics(sweep: Sweep, scenes: Sequence[Scene]) -> list[str]:
+    """Choose the median and the tail that compares.
+
+    A p90 hides a pause, so the user's code and a budget also get the p99's interval.
+    """
+    tail = tail_metric(scenes)
+    has_p99 = any(cells.figure_of(costs, st.P99) for scene in scenes for costs in scene.costs)
+    if tail == st.P90 and has_p99 and (sweep.has_users_code or sweep.budget_s):
+        return [st.P50, st.P90, st.P99]
+    return [st.P50, tail]
 
 
 def _has_content(column: Column) -> bool:
@@ -153,9 +192,9 @@ def _is_mutual_tls_like_tls(columns: Sequence[Column]) -> bool:
     for scene, metric, _ in columns:
         if scene.obstacle(st.MTLS, st.TLS):
             return False
-        if metric == st.P99:
-            if _have_distinct_p99s(scene):
-                return False
+        if _have_distinct_p99s(scene):
+            return False
+        if metric == st.P99 and not scene.has_high_priority:
             continue
         comparison = paired(scene, st.MTLS, st.TLS, metric)
         if comparison is None or not cells.has_enough_samples(comparison):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from ztransport_bench.report.format import words
+from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.format.words import UNKNOWN, Grid
 from ztransport_bench.report.tables import added_costs
 from ztransport_bench.stats import statistics as st
@@ -33,6 +33,7 @@ NO_CPU: Column = "CPU", lambda _: "unknown"
 CORES: Column = "server cores", lambda row: _format_number(row.server_cores)
 BYTES: Column = "MB/s", lambda row: _format_megabytes(row.bytes_per_second)
 _FOLLOWERS: Column = "followers' part", lambda row: _format_number(row.followers_cpu_us)
+_MEMORY: Column = "server MiB", lambda row: cells.mebibytes(row.server_memory_bytes)
 _LIMIT: Column = "limited by", lambda row: row.limited_by or UNKNOWN
 
 
@@ -58,8 +59,8 @@ def additions(scene: Scene) -> Grid:
     metrics = list(added_costs.TITLES) if scene.rate else [st.SERVER_CPU]
     rows = []
     for row in scene.costs:
-        cells = [added_costs.cell(scene, row.variant, metric) for metric in metrics]
-        rows.append([words.way(row.variant), *cells])
+        texts = [added_costs.cell(scene, row.variant, metric) for metric in metrics]
+        rows.append([words.way(row.variant), *texts])
     titles = [added_costs.TITLES[metric] for metric in metrics]
     return Grid(["µs added to plaintext (95 %)", *titles], rows)
 
@@ -73,6 +74,8 @@ def costs(scene: Scene) -> Grid:
         columns.append(NO_CPU)
     else:
         columns += _cpu_columns(scene)
+    if any(row.server_memory_bytes for row in scene.costs):
+        columns.append(_MEMORY)
     if any(row.unbroken for row in scene.costs):
         columns.append(_sustained_column("p99", "p99_us"))
         columns.append(_sustained_column("server CPU", "server_cpu_us"))
@@ -106,8 +109,8 @@ def _tabulate(title: str, scene: Scene, variants: Sequence[str], columns: Sequen
     rows = []
     for variant in variants:
         if row := scene.of(variant):
-            cells = [format_cell(row) for _, format_cell in columns]
-            rows.append([words.way(row.variant), *cells])
+            texts = [format_cell(row) for _, format_cell in columns]
+            rows.append([words.way(row.variant), *texts])
     return Grid([title, *(heading for heading, _ in columns)], rows)
 
 

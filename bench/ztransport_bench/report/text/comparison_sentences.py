@@ -20,7 +20,7 @@ PHRASES = {
     st.THROUGHPUT: ("throughput", "carries {} more messages/s", "carries {} fewer messages/s"),
     st.SERVER_CPU: ("CPU", "uses {} more server CPU", "uses {} less server CPU"),
     st.P50: ("p50", "has {} higher p50", "has {} lower p50"),
-    st.P99: ("p99", "has {} higher p99", "has {} lower p99"),
+    st.P90: ("p90", "has {} higher p90", "has {} lower p90"),
 }
 """Each metric's name, and the phrases for its increase and its decrease."""
 
@@ -38,10 +38,12 @@ class _Match(NamedTuple):
 def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.SERVER_CPU, st.P50)) -> list[str]:
     """Compare in-process TLS with plaintext, a proxy, a proxy pair and the edge, in words."""
     if sweep.has_targets:
-        # If a target's CPU time is unknown, its p99 is compared instead.
-        metrics = (st.P50, st.P99) if at_rate and not sweep.has_cpu_times else at_rate
+        # Targets have no sentence on what TLS adds, so their tail is compared here.
+        known = [metric for metric in at_rate if sweep.has_cpu_times or metric != st.SERVER_CPU]
+        metrics = [*known, st.P90] if at_rate else []
         return _describe_matches(sweep, _target_matches(sweep, metrics))
-    return _describe_matches(sweep, _variant_matches(sweep, at_rate)) or [UNCOMPARED]
+    matches = (match for match in _variant_matches(sweep, at_rate) if _is_fair(sweep, match))
+    return _describe_matches(sweep, matches) or [UNCOMPARED]
 
 
 def sentence(summary: Summary) -> str:
@@ -69,6 +71,11 @@ def _variant_matches(sweep: Sweep, at_rate: Sequence[str]) -> Iterator[_Match]:
     if sweep.mesh:
         yield _Match(st.TLS, sweep.mesh, f"the {words.way(sweep.mesh)}", at_rate)
     yield _Match(st.TLS, EDGE, "the edge, which also checks and audits each call")
+
+
+def _is_fair(sweep: Sweep, match: _Match) -> bool:
+    """Whether the rival is plaintext, or encrypts the same hops."""
+    return match.rival == st.PLAIN or sweep.choice_of(match.rival) == sweep.choice_of(match.variant)
 
 
 def _target_matches(sweep: Sweep, at_rate: Sequence[str]) -> Iterator[_Match]:

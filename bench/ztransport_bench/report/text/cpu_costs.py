@@ -55,9 +55,9 @@ def _savings_that_bounds_hide(evidence: Evidence, chosen: str) -> list[str]:
     return []
 
 
-def added_percent(scene: Scene, variant: str) -> str:
-    """Format what a variant adds to plaintext's CPU time; empty if the run cannot tell."""
-    comparison = paired(scene, variant, st.PLAIN, st.SERVER_CPU)
+def added_percent(scene: Scene, variant: str, metric: str = st.SERVER_CPU) -> str:
+    """Format what a variant adds to a time of plaintext's; empty if the run cannot tell."""
+    comparison = paired(scene, variant, st.PLAIN, metric)
     if comparison is None or scene.obstacle(variant, st.PLAIN):
         return ""
     ratio = comparison.ratio
@@ -96,20 +96,11 @@ def _under_load(evidence: Evidence, scene: Scene, clause: str) -> str:
 
 
 def rival_of(sweep: Sweep, chosen: str) -> str | None:
-    """Return the main alternative that encrypts the same hops.
-
-    A run with only one choice may have none, and then compares across the hops.
-    """
+    """Return the main alternative that encrypts the same hops, if the run has one."""
     proxy = sweep.proxies[0] or sweep.proxies[1] or sweep.best(EDGE)
-    others = []
     for variant in (sweep.best(st.TLS), sweep.best(GATEWAY_TLS), proxy, sweep.mesh):
-        if variant and variant != chosen:
-            others.append(variant)
-    for variant in others:
-        if sweep.choice_of(variant) == sweep.choice_of(chosen):
+        if variant and variant != chosen and sweep.choice_of(variant) == sweep.choice_of(chosen):
             return variant
-    if others and not sweep.has_two_choices:
-        return others[0]
     return None
 
 

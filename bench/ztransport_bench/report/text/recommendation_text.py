@@ -332,6 +332,8 @@ def _how_to_measure(summary: Summary, evidence: Evidence) -> Iterator[str]:
         return
     if evidence.is_offered or any(evidence.points[variant].unbroken for variant in evidence.able):
         return
+    if sweep._steps and all(point.fault for point in evidence.points.values()):
+        return  # The search has shown that a run at this rate would only overload every variant.
     option = "--rate"
     if evidence.rate:
         option = remedies.rate(evidence.rate, is_ladder=bool(sweep._steps))

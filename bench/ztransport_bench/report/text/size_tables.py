@@ -11,13 +11,17 @@ from ztransport_bench.plan.variants import TWINS
 from ztransport_bench.report.format import words
 from ztransport_bench.report.tables import summary_tables
 from ztransport_bench.report.tables.summary_tables import IsReady, Section, always_ready
-from ztransport_bench.report.text import recommendation_text
+from ztransport_bench.report.text import cpu_costs, recommendation_text, tail_text
 from ztransport_bench.result import Result
 from ztransport_bench.stats import scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.size_groups import Size, Sweeps
 from ztransport_bench.stats.statistics import Scene, Summary
+from ztransport_bench.stats.sweep import tail_metric
 from ztransport_bench.verdict.judged import Judged
+
+_KEPT_SHARE = 0.75
+"""Below this share of plaintext's throughput, TLS costs over a quarter of it."""
 
 
 def size_name(size: int) -> str:
@@ -169,14 +173,70 @@ def scenes_by_title(sizes: Sweeps, metric: str) -> dict[str, Scene]:
 def sections(sizes: Sweeps, is_ready: IsReady = always_ready) -> list[Section]:
     """Tabulate each metric with a row for each size, so that a trend reads downwards."""
     sweep = sizes[min(sizes)]
+    at_rates = list(scenes(sizes, st.P50).values())
+    latencies = summary_tables.latency_metrics(sweep, at_rates)
+    remarks = {st.THROUGHPUT: costly_sizes(sizes), tail_metric(at_rates): _tail_remark(sizes)}
+    remarks[latencies[-1]] = f"{remarks.get(latencies[-1], '')} {_sustained_p99s(sizes)}".strip()
     tables = []
-    for metric in (st.THROUGHPUT, st.P50, st.SERVER_CPU):
+    for metric in (st.THROUGHPUT, *latencies, st.SERVER_CPU):
         if rows := scenes_by_title(sizes, metric):
-            remark = _sustained_p99s(sizes) if metric == st.P50 else ""
+            remark = remarks.get(metric, "") if all(map(is_ready, rows.values())) else ""
             tables.append(
                 summary_tables.by_load(sweep, variants(sizes), rows, metric, is_ready, remark)
             )
     return summary_tables.finished(tables, sweep)
+
+
+def costly_sizes(sizes: Sweeps) -> str:
+    """Say from which size TLS costs over a quarter of the throughput; empty without a ratio."""
+    sweep = sizes[min(sizes)]
+    variant = sweep.main_encrypted
+    ratios = {}
+    for size, scene in scenes(sizes, st.THROUGHPUT).items():
+        if variant and (comparison := scene.between(variant, st.PLAIN, st.THROUGHPUT)):
+            ratios[size] = comparison.ratio
+    if not (variant and ratios):
+        return ""
+    judged = {size: ratio for size, ratio in ratios.items() if ratio.has_verdict}
+    over = [size for size, ratio in judged.items() if ratio.high < _KEPT_SHARE]
+    under = [size for size, ratio in judged.items() if ratio.low >= _KEPT_SHARE]
+    unsure = _listed([size for size in ratios if size not in (*over, *under)])
+
+    name = cpu_costs.name(sweep, variant)
+    claim = f"{name} costs over a quarter of the throughput"
+    if not over and not unsure:
+        return f"Up to {size_name(under[-1])}, {name} costs at most a quarter of the throughput."
+    if not over:
+        elsewhere = f", but at {_listed(under)} it costs less" if under else ""
+        return f"The run cannot tell whether {claim} at {unsure}{elsewhere}."
+    is_cheaper_later = bool(under) and under[-1] > over[0]
+    where = f"at {_listed(over)}" if is_cheaper_later else f"from {size_name(over[0])}"
+    doubt = f", but the run cannot tell at {unsure}" if unsure else ""
+    return f"{words.capitalised(claim)} {where}{doubt}."
+
+
+def _listed(sizes: Sequence[int]) -> str:
+    return words.listed([size_name(size) for size in sizes])
+
+
+def _tail_remark(sizes: Sweeps) -> str:
+    """Say what TLS adds to the tail at the smallest and the largest size, and at what priority."""
+    sweep = sizes[min(sizes)]
+    variant = sweep.main_encrypted
+    at_rates = scenes(sizes, st.P50)
+    metric = tail_metric(at_rates.values())
+    figures = []
+    for size, scene in at_rates.items():
+        if variant and (added := cpu_costs.added_percent(scene, variant, metric)):
+            figures.append((added, size_name(size)))
+    sentences = list(tail_text.priority_notes(at_rates.values(), metric))
+    if variant and figures:
+        added, size_text = figures[0]
+        text = f"{cpu_costs.name(sweep, variant)} adds {added} to the {metric} at {size_text}"
+        if len(figures) > 1:
+            text += ", and {} at {}".format(*figures[-1])
+        sentences.insert(0, f"{words.capitalised(text)}.")
+    return " ".join(sentences)
 
 
 def _sustained_p99s(sizes: Sweeps) -> str:

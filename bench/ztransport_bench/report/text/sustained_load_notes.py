@@ -91,7 +91,10 @@ def caveat(evidence: Evidence, variant: str) -> Iterator[str]:
             "pause: measure with --rate and --p99 to check."
         )
     elif nearest.failure:
-        yield f"Earlier, its short windows had a p99 of {words.duration(nearest.tail.p99_us)}."
+        yield (
+            f"Its short windows alone had a p99 of {words.duration(nearest.tail.p99_us)}, but a "
+            "few stalls decide that, and the sustained load overrules them."
+        )
 
 
 def tail_notes(sweep: Sweep) -> Iterator[str]:

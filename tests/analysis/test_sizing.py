@@ -1,0 +1,53 @@
+"""What a run says for sizing: the servers that a rate needs, and the cost of new connections."""
+
+import re
+
+import pytest
+
+from tests.support import bench_budgets as budgets
+from tests.support.bench_results import result_of
+from tests.support.bench_runs import write_run
+from tests.support.tree import ROOT
+from ztransport_bench import advice, answer, load
+from ztransport_bench.report import budget, verbose
+
+KEY_EXCHANGE = "the key exchange X25519. The library's default, X25519MLKEM768, costs a server"
+
+
+def flat(text):
+    return " ".join(str(text).split())
+
+
+@pytest.mark.parametrize(("rate", "servers"), [(1_000, None), (1_001, 2), (9_000, 9), (9_001, 10)])
+def test_above_the_rate_to_plan_with_the_advice_estimates_the_servers(rate, servers):
+    result = result_of(budgets.summary_of(budgets.ONE_RATE, budgets.unbroken(1_000)))
+    text = flat(budget.advice(result, rate, 5))
+    estimate = re.search(r"needs about (\d+) such servers\. That is an estimate", text)
+    assert (int(estimate[1]) if estimate else None) == servers
+    assert ("Fewer may do" in text) == bool(servers)
+
+
+def test_a_sustained_load_that_misses_the_readers_budget_gives_no_estimate():
+    result = result_of(budgets.summary_of(budgets.ONE_RATE, budgets.unbroken(1_000, 4)))
+    assert "such servers" in flat(budget.advice(result, 9_000, 5))
+    assert "such servers" not in flat(budget.advice(result, 9_000, 3))
+
+
+@pytest.mark.slow
+def test_after_a_search_for_capacity_each_variant_has_an_estimate():
+    (record,) = ROOT.glob("bench/records/extra/capacity-*")
+    runs = load(record)
+    decision = answer(runs).decision
+    text = advice(runs, 4.5 * decision.sustained_rate, runs.p99_ms)
+    servers = dict(re.findall(r"(?m)^(\w.*?)  .* about (\d+) +over$", text))
+    assert int(servers["plaintext"]) < int(servers["TLS in the process"]) == 5
+    assert int(servers["nginx mesh"]) > 10
+    assert not re.search("unknown|repeat the run", flat(text))
+
+
+@pytest.mark.parametrize("workload", ["connect-128", "request-128"])
+def test_only_the_cost_of_new_connections_names_the_key_exchange(workload, tmp_path):
+    costs = {"plain": {"broker": 50}, "tls": {"broker": 150}}
+    runs = load(write_run(tmp_path / "run", costs, blocks=2, workloads=[workload]))
+    for text in (answer(runs), verbose.details(runs._result)):
+        assert (KEY_EXCHANGE in flat(text)) == (workload == "connect-128")
