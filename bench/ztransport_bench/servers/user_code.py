@@ -14,6 +14,7 @@ from pathlib import Path
 import ztransport
 from ztransport_bench.host import opened_files
 from ztransport_bench.plan.checkout import INSTALLED, is_installed
+from ztransport_bench.plan.handler import RENAMED
 
 __all__ = ["answering", "described", "digest", "of_servicer"]
 
@@ -117,6 +118,8 @@ def facts(*, with_modules: bool) -> dict[str, object]:
     """Return the fields of a `Handler` that say what code this process runs."""
     inputs = opened_files.inputs()  # before hashing opens more
     modules = dict(_modules()) if with_modules else {}
+    for name in [name for name in modules if RENAMED in name]:
+        modules[name.replace(RENAMED, "", 1)] = modules.pop(name)
     return {"code": digest(), "modules": modules, "inputs": inputs}
 
 

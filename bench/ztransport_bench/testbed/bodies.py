@@ -6,12 +6,11 @@ import math
 import os
 import pickle
 import random
-import sys
 from pathlib import Path
 from typing import Any
 
 from ztransport_bench.host.errors import HandlerError
-from ztransport_bench.host.processes import ANSWER_S_MAX, Role
+from ztransport_bench.host.processes import ANSWER_S_MAX, Role, python_command
 from ztransport_bench.plan import payloads
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.servers import body_maker
@@ -61,7 +60,7 @@ class Supply:
             return
         job = folder / "body-maker"
         job.write_bytes(pickle.dumps(bodies.function))
-        command = [sys.executable, "-m", body_maker.__name__, str(job)]
+        command = python_command(body_maker.__name__, str(job))
         self._maker = Role(bodies.function.title, command, folder / "body-maker.log")
 
     def samples(self) -> tuple[list[bytes], str]:

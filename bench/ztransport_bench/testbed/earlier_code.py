@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 
 from ztransport_bench.host import dependencies, git, software
 from ztransport_bench.host.errors import BenchError, HandlerError
-from ztransport_bench.host.processes import Role, needing_room, scratch_folder
+from ztransport_bench.host.processes import Role, needing_room, python_command, scratch_folder
 from ztransport_bench.plan.before_option import OPTION, Before
 from ztransport_bench.plan.checkout import (
     OWN_PACKAGES,
@@ -186,7 +186,7 @@ def _import_paths(new: Handler, checkout: Checkout) -> tuple[str, ...]:
 
 def _software_of(checkout: Checkout, name: str) -> dict[str, object]:
     with scratch_folder("software") as folder:
-        words = checkout_command([sys.executable, "-m", software.__name__], checkout, folder)
+        words = checkout_command(python_command(software.__name__), checkout, folder)
         with closing(Role(str(checkout.python), words, folder / "log")) as program:
             try:
                 return dict(program.answer())

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-import sys
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from ztransport_bench.host.processes import python_command
 
 __all__ = ["Credentials", "command", "issued", "write"]
 
@@ -54,7 +55,7 @@ def write(folder: Path, credentials: Credentials, upstream_authorization: str | 
 
 def command(folder: Path, upstream: str) -> list[str]:
     """Return the command for an edge with the files in `folder`, without --listen and TLS flags."""
-    words = [sys.executable, "-m", "ztransport", "edge", "--end-with-stdin"]
+    words = python_command("ztransport", "edge", "--end-with-stdin")
     words += ["--drain-timeout", "0", "--upstream", upstream]
     upstream_token_file = folder / "authorization"
     if upstream_token_file.exists():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import pickle
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
@@ -20,6 +19,7 @@ from ztransport_bench.host.processes import (
     address,
     answers,
     needing_room,
+    python_command,
     scratch_folder,
 )
 from ztransport_bench.plan.handler import Handler
@@ -199,15 +199,7 @@ def _start_broker(
     if work.protocol == GRPC:
         command = [*grpc_command(work.server, job), "--check", "--plaintext"]
     else:
-        command = [
-            sys.executable,
-            "-m",
-            node_server.__name__,
-            str(job),
-            "--check",
-            "--cluster",
-            CLUSTER,
-        ]
+        command = python_command(node_server.__name__, str(job), "--check", "--cluster", CLUSTER)
         command += ["--listen", addresses[number], *replica_watch.node_options(number)]
     command = earlier_code.checkout_command(command, handler.checkout, folder)
     variables = {VARIANT_VARIABLE: "check-before" if handler.before else "check"}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -23,6 +22,7 @@ from ztransport_bench.host.processes import (
     Role,
     address,
     answers,
+    python_command,
     scratch_folder,
     tree_of,
 )
@@ -407,7 +407,7 @@ class Stack:
 def grpc_command(server_name: str, job: Path | None) -> list[str]:
     """Return the command for a gRPC server, by module name so that grpc is not imported here."""
     module = "ztransport_bench.servers.grpc_server"
-    command = [sys.executable, "-m", module, "--server", server_name, "--echo", GRPC_ECHO]
+    command = python_command(module, "--server", server_name, "--echo", GRPC_ECHO)
     if job:
         command += ["--job", str(job)]
     return command
@@ -424,7 +424,7 @@ def _start_up_fault(status: Mapping[str, Any]) -> str | None:
 
 
 def _module_command(*arguments: str) -> list[str]:
-    return [sys.executable, "-m", *arguments, "--cluster", CLUSTER, "--end-with-stdin"]
+    return python_command(*arguments, "--cluster", CLUSTER, "--end-with-stdin")
 
 
 def _security(listened: str, files: Files, *, dials: str | None) -> list[str]:

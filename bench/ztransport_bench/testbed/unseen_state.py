@@ -19,7 +19,7 @@ from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, cast
 
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.host.processes import Role, scratch_folder
+from ztransport_bench.host.processes import Role, python_command, scratch_folder
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.servers import start_up, user_code
 
@@ -80,7 +80,7 @@ def _imported(handler: Handler) -> Hashes:
     with suppress(BenchError, OSError), scratch_folder("import") as folder:
         job = folder / "job"
         job.write_bytes(pickle.dumps(handler))
-        command = [sys.executable, "-m", __name__, str(job)]
+        command = python_command(__name__, str(job))
         with closing(Role(handler.title, command, folder / "log")) as program:
             return dict(program.answer(start_up.START_S_MAX))
     return {}
