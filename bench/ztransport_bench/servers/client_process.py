@@ -143,7 +143,8 @@ class _Process:
         if not callable(call):
             raise BenchError(NO_CALL)
         self._call = call
-        facts = {"loop": self._loop, "own_code": self._own_code}
+        waited_s = time.monotonic() - start_up.quiet_clock()
+        facts = {"loop": self._loop, "own_code": self._own_code, "waited_s": waited_s}
         self._reply({"event": "started", **facts, "code": self._handler.code or user_code.digest()})
         gc.freeze()  # A full collection of all modules would read as a pause of the server.
         warm_up_s = spec["warm_up_s"]

@@ -6,7 +6,6 @@ Variants share no process, because a client may keep its connections in global v
 from __future__ import annotations
 
 import pickle
-import sys
 import time
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from ztransport_bench.host.errors import BenchError, ClientError
-from ztransport_bench.host.processes import Role
+from ztransport_bench.host.processes import Role, python_command
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.record import histograms
@@ -81,7 +80,8 @@ class Client(Generator):
         """Make a few calls, and return the handler with its event loop, hashes and timing."""
         begun = time.monotonic()
         self.prepare({**line, "calls_max": TRIAL_CALLS})
-        start_s = time.monotonic() - begun
+        # The wait for a busy core is not the client's, and must not refuse a `--duration`.
+        start_s = max(0.0, time.monotonic() - begun - self.facts["waited_s"])
         result = self._finish()
         times = histograms.decoded(result, "service")
         if times is None:
@@ -131,7 +131,7 @@ class Clients:
             job.write_bytes(pickle.dumps((replace(self._handler, paths=self._paths), limit_s)))
             role = Role(
                 "its process",
-                [sys.executable, "-m", client_process.__name__, str(job)],
+                python_command(client_process.__name__, str(job)),
                 self._folder / f"{variant.key.replace(':', '-')}-client.log",
                 core=core,
                 variables={VARIANT_VARIABLE: variant.side},
