@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import ztransport_bench
 from tests.support.bench_runs import manifest, window
 from tests.support.full_disk import full_disk
 from ztransport_bench.host.processes import BenchError
@@ -302,3 +303,45 @@ def test_another_version_is_named_before_the_defaults_that_it_changed():
     old = manifest(blocks=9) | {"environment": {"packages": {"ztransport": "0.9.0"}}}
     new = manifest(blocks=6) | {"environment": {"packages": {"ztransport": "0.10.0"}}}
     assert differs(old, new).startswith("begun with ztransport 0.9.0, not 0.10.0")
+
+
+@pytest.mark.parametrize(
+    ("rewrite", "cause"),
+    [
+        (lambda rows: json.dumps(rows[0], indent=2).encode(), "a window spans several lines"),
+        (lambda rows: json.dumps(rows, indent=2).encode(), "reformatted as one array"),
+        (lambda rows: "\n".join(map(json.dumps, rows)).encode("utf-16"), "saved as UTF-16"),
+        (lambda _: b"version https://git-lfs.github.com/spec/v1\n", "git lfs pull"),
+        (lambda _: b"", "it is empty, although the run was finished"),
+    ],
+)
+def test_windows_in_another_format_are_refused_with_that_cause(rewrite, cause, tmp_path):
+    run = three_windows(tmp_path / "run")
+    run.finish()
+    (run.path / WINDOWS).write_bytes(rewrite(run.windows))
+    with pytest.raises(BenchError, match=ONE_LINE.format(cause)):
+        open_run(run.path)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "cause"),
+    [
+        (r'("seed": \d+)', r"\1.0", r"seed is written as \d+\.0, but must be \d+: it was reform"),
+        (r'("blocks_asked": \d+)', r"\1.0", "scenario/blocks_asked is written as"),
+        (r",\n", r"\n", "its first error is at line 3, column 2"),
+    ],
+)
+def test_a_rewritten_manifest_is_refused_with_the_place(old, new, cause, tmp_path):
+    file = three_windows(tmp_path / "run").path / MANIFEST
+    file.write_text(re.sub(old, new, file.read_text()))
+    with pytest.raises(BenchError, match=ONE_LINE.format(cause)):
+        open_run(file.parent)
+
+
+def test_a_damaged_line_is_named_in_python_too(tmp_path, caplog):
+    run = three_windows(tmp_path / "run")
+    run.finish()
+    file = run.path / WINDOWS
+    file.write_text(file.read_text().replace('"block": 1', '"block" 1'))
+    text = " ".join(str(ztransport_bench.answer(ztransport_bench.load(run.path))).split())
+    assert ("line 2 is broken" in text, "line 2 is broken" in caplog.text) == (True, True)

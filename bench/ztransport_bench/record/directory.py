@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.record import reformatting
 from ztransport_bench.record.file import (
     SCHEMA_VERSION,
     Record,
@@ -224,6 +225,8 @@ def open_run(path: Path, *, windows: bool = True) -> Run:
             faults[number] = violation
         else:
             kept.append(window)
+    if manifest["complete"] and not number:
+        raise _damage_error(source, "it is empty, although the run was finished")
     if not faults:
         return Run(path, manifest, kept)
     # A killed run leaves just one fault: its last line is unfinished.
@@ -251,23 +254,36 @@ def _read_manifest(path: Path) -> Record:
     source = path / MANIFEST
     try:
         with _open_bounded(source, OBJECT_BYTES_MAX) as file:
-            manifest = _parse_object(file.read(OBJECT_BYTES_MAX))
+            content = file.read(OBJECT_BYTES_MAX)
     except OSError as error:
         raise BenchError(
             f"{source}: {error.strerror}; name a directory that bench run has written"
         ) from None
+    manifest = _parse_object(content)
     if manifest is None:
-        raise _manifest_error(path, NO_OBJECT)
+        raise _manifest_error(path, NO_OBJECT, _syntax_error(content))
     _require_known_version(str(source), manifest)
     if violation := _schema_violation("manifest", manifest):
         raise _manifest_error(path, violation)
+    if fault := reformatting.integer_as_float(_load_schema("manifest"), manifest):
+        raise BenchError(f"{source}: {fault}: it was reformatted; restore it")
     return manifest
 
 
-def _manifest_error(path: Path, fault: str) -> BenchError:
+def _syntax_error(content: bytes) -> str:
+    """Say where a text stops being JSON; empty if it is JSON, or no text."""
+    with contextlib.suppress(ValueError, RecursionError):
+        try:
+            json.loads(content)
+        except json.JSONDecodeError as error:
+            return f"; its first error is at line {error.lineno}, column {error.colno}"
+    return ""
+
+
+def _manifest_error(path: Path, fault: str, detail: str = "") -> BenchError:
     return BenchError(
         f"{path / MANIFEST}: {fault}: it was cut off or changed; restore it, or name another "
-        f"directory and measure again ({path / WINDOWS} keeps what was measured)"
+        f"directory and measure again ({path / WINDOWS} keeps what was measured){detail}"
     )
 
 
@@ -290,6 +306,9 @@ def _read_lines(path: Path) -> Iterator[bytes]:
     source = path / WINDOWS
     try:
         with _open_bounded(source, FILE_BYTES_MAX) as file:
+            if cause := reformatting.other_format(file.read(reformatting.HEAD_BYTES)):
+                raise BenchError(f"{source}: {cause}")
+            file.seek(0)
             while line := file.readline(OBJECT_BYTES_MAX):
                 if len(line) == OBJECT_BYTES_MAX:
                     raise _damage_error(source, f"a line has {OBJECT_BYTES_MAX >> 20} MiB or more")
