@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
 
@@ -11,13 +12,18 @@ import pytest
 import ztransport_bench
 from tests.support.bench_budgets import ONE_RATE, summary_of, unbroken
 from tests.support.bench_results import result_of
+from ztransport_bench.host.cpu import Spent
 from ztransport_bench.host.errors import BenchError, ClientError, HandlerError
+from ztransport_bench.plan import targets, variants
 from ztransport_bench.plan.settings import Settings, profile_of, read
 from ztransport_bench.report import answer, check_line
+from ztransport_bench.run.window_record import list_faults
 from ztransport_bench.servers import client_code
+from ztransport_bench.stats import coverage
 from ztransport_bench.testbed import client_trial
 from ztransport_bench.testbed.deployment import Deployment
 from ztransport_bench.testbed.hosts import Hosts
+from ztransport_bench.testbed.load_generator import Asked, Measured
 
 SHORT = {"blocks": 1, "seconds": 0.4, "in_flight": 4, "rate": 200}
 CODE = """
@@ -300,16 +306,67 @@ def test_a_clients_hash_covers_its_settings_but_not_random_bytes(monkeypatch, ol
 def test_a_targets_cpu_time_needs_its_pid_and_compare_needs_one_client(shop):
     pid, url = shop
     settings = {"blocks": 1, "seconds": 0.5, "rate": 100}
-    targets = {"known": {"url": url, "pid": [pid]}, "unknown": url}
-    runs = ztransport_bench.measure(target=targets, client="mine:works", directory="a", **settings)
+    named = {"tls": {"url": url, "pid": [pid]}, "unknown": url}
+    runs = ztransport_bench.measure(target=named, client="mine:works", directory="a", **settings)
     known, unknown = at_rate(runs, 100)
     assert 1_900 < known["server_cpu_us_per_message"] < 4_000
     assert (unknown["server_cpu_us_per_message"], unknown["cpu_us_per_message"]) == (None, None)
     assert unknown["client_cpu_us_per_message"] > 0
 
-    ztransport_bench.measure(target=targets, method="work", directory="b", **settings)
+    ztransport_bench.measure(target=named, method="work", directory="b", **settings)
     code, text = bench("compare", "a", "b", "--threshold=10")
     assert (code, "A has the client mine:works and B has the built-in" in text) == (3, True), text
+
+
+def pids_of(pid):
+    (target,) = targets.parsed(f"shop=zt://127.0.0.1:1?cluster=shop&pid={pid}")
+    return target.pids
+
+
+@pytest.mark.parametrize(
+    ("listen", "serves"),
+    [
+        ("socket.create_server(('127.0.0.1', 0))", True),
+        ("socket.create_server('worker', family=socket.AF_UNIX)", True),
+        ("socket.socketpair()", False),
+    ],
+)
+def test_a_pid_may_be_a_threads_but_its_process_must_have_a_socket_that_serves(listen, serves):
+    code = f"""import socket, sys, threading
+held = {listen}
+threading.Thread(target=lambda: [print(threading.get_native_id()), sys.stdin.read()]).start()"""
+    command = [sys.executable, "-Su", "-c", code]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        thread = int(process.stdout.readline())
+        if serves:
+            assert pids_of(thread) == pids_of(process.pid) == (process.pid,)
+        else:
+            with pytest.raises(BenchError, match=f"pid {process.pid} serves nothing"):
+                pids_of(thread)
+
+
+@pytest.mark.parametrize(
+    ("pids", "other_load", "machine"),
+    [([7], 0.0, coverage.QUIET), ([], 0.0, coverage.UNKNOWN), ([7], 0.5, coverage.UNKNOWN)],
+)
+def test_a_machine_with_targets_is_quiet_only_if_their_pids_show_it(pids, other_load, machine):
+    summary = summary_of(
+        ONE_RATE,
+        change=lambda window: window | {"foreign_share": other_load},
+        targets=[{"name": "plain", "pids": [8]}, {"name": "tls", "pids": pids}],
+    )
+    assert coverage.machine(summary) == machine
+    text = " ".join(str(answer.of(result_of(summary))).split())
+    assert ("quiet machine" in text) == (machine == coverage.QUIET)
+
+
+@pytest.mark.parametrize("pids", [(), (7,)])
+def test_other_load_disturbs_a_targets_window_if_its_own_processes_are_known(pids):
+    (target,) = targets.parsed("shop=zt://127.0.0.1:1?cluster=shop")
+    spec = Asked(variants.of_target(replace(target, pids=pids)), None, None, 1.0, 0.0)
+    result = {"errors": {}, "negotiated": None, "completed": 1}
+    faults = list_faults(spec, Measured(result, Spent(1.0, {}, 0.0, foreign_share=0.5)))
+    assert [fault.partition(":")[0] for fault in faults] == ["load"] * len(pids)
 
 
 @pytest.mark.parametrize("pids", [[], [7]])

@@ -17,6 +17,7 @@ ROUGH = "rough: with disturbed windows"
 QUIET = "quiet machine"
 BUSY = "busy machine"
 UNSTEADY = "unsteady machine"
+UNKNOWN = "other load unknown"
 DISTURBED_SHARE_MAX = 0.1
 """A machine was busy if other work disturbed more than this share of the windows."""
 _SWING_MAX = 1 / 0.6
@@ -35,7 +36,18 @@ def machine(summary: Summary) -> str:
         scenes = filter(None, (sweep.stated, sweep.closed))
         if any(scene.rough and not has_late_client(summary, scene) for scene in scenes):
             return BUSY
-    return UNSTEADY if summary._swing > _SWING_MAX else QUIET
+    if summary._swing > _SWING_MAX:
+        return UNSTEADY
+    return QUIET if _shows_other_load(summary) else UNKNOWN
+
+
+def _shows_other_load(summary: Summary) -> bool:
+    """Whether the windows' reasons would show the load of other programs, had there been any."""
+    targets = summary.scenario.targets
+    if not summary.windows or not all(target.get("pids") for target in targets):
+        return False
+    # In records of 0.15.0, such load made no window of a target invalid.
+    return not targets or summary._crowded <= DISTURBED_SHARE_MAX * summary.windows
 
 
 def has_late_client(summary: Summary, scene: Scene) -> bool:

@@ -338,6 +338,8 @@ class Summary:
     """The sustained loads at rates that no scene has, each for one variant."""
     background_share: float = 0.0
     """The part of the user's server's CPU time that fell between windows; 0 if that is ordinary."""
+    _crowded: int = 0
+    """The windows with much load of other programs, whether or not that made them invalid."""
     _swing: float = 1.0
     """The machine's speed at its 90th percentile, divided by that at its 10th."""
     _followers: follower_findings.Findings = field(default_factory=follower_findings.Findings)
@@ -401,6 +403,9 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
         _sustained_loads=_with_states(sustained_loads, run.manifest),
         background_share=background_work.background_share(run.rows, run.manifest),
         _steps=staircase_steps.steps_of(run),
+        _crowded=sum(
+            (window.foreign_share or 0) > validity.FOREIGN_SHARE_MAX for window in windows
+        ),
         _swing=machine_speed.swing(run.rows),
         _followers=follower_findings.summarise_followers(run.rows),
         _limits=limits,

@@ -393,8 +393,12 @@ class Agent:
 
     def target_exit(self, variant: Variant) -> str | None:
         """Name a process of a target that has ended in the latest window, if any has."""
-        deployment = self._deployments.get(variant.name)
+        deployment = self._deployment(variant)
         return deployment.ended() if deployment else None
+
+    def _deployment(self, variant: Variant) -> Deployment | None:
+        # A target with a reserved name, such as `tls`, has another name as a variant.
+        return self._deployments.get(variant.target.name) if variant.target else None
 
     def start_generator(self) -> None:
         """Start the load generator, in place of an earlier one. Idle clients stay warm."""
@@ -499,17 +503,19 @@ class Agent:
         if not pids:
             return None
         cores = self._site.cores(variant)
-        reading = cpu.read(pids, {cores[role] for role in pids})
+        deployment = self._deployment(variant)
+        used_cores = {cores[role] for role in pids} | (deployment.cores if deployment else set())
+        reading = cpu.read(pids, used_cores)
         for role, broker in self._stack(variant).brokers_of(entry).items():
             if isinstance(broker, UserServer):
                 reading.cpu_ns[role] = broker.tree.cpu_ns()
-        if deployment := self._deployments.get(variant.name):
+        if deployment:
             reading.cpu_ns["broker"] = deployment.tree.cpu_ns()
         return replace(reading, cores=cores)
 
     def server_memory_bytes(self, variant: Variant, entry: str) -> int:
         """Read the resident memory of a variant's servers and their proxies on this host."""
-        if deployment := self._deployments.get(variant.name):
+        if deployment := self._deployment(variant):
             return Gauge(deployment.tree.pids).read()
         return self._stack(variant).server_memory_bytes(entry)
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
+from contextlib import suppress
 
 from ztransport_bench.host.process_tree import ProcessTree
 from ztransport_bench.host.processes import is_ending
@@ -13,6 +15,11 @@ class Deployment:
 
     def __init__(self, pids: Sequence[int]) -> None:
         self.tree = ProcessTree(*pids)
+        self.cores = set[int]()
+        """The cores that the processes may run on, and where other programs can disturb them."""
+        for pid in self.tree.pids():
+            with suppress(OSError):
+                self.cores |= os.sched_getaffinity(pid)
         self._roots = set(pids)
         self._watched = set[int]()
         self._ended_roots = set[int]()

@@ -109,6 +109,7 @@ def command(manifest: Record) -> str:
 def notes(summary: Summary, decision: Decision) -> list[str]:
     """List the caveats about the machine, proxies and repetitions, the most important first."""
     return [
+        *damage_notes(summary),
         *_crash_notes(summary.manifest),
         *follower_notes.notes(summary),
         *_event_loop_notes(summary.manifest),
@@ -129,8 +130,7 @@ def notes(summary: Summary, decision: Decision) -> list[str]:
 def caveats(result: Result) -> list[str]:
     """List all caveats of a run, including damage to its result files and invalid measurements."""
     summary = result.summary
-    sentences = [summary.cut] if summary.cut else []
-    sentences += notes(summary, result.main)
+    sentences = notes(summary, result.main)
     sentences += coverage.doubts(summary)
     if summary.invalid:
         is_rough = any(scene.rough for scene in summary.scenes)
@@ -209,6 +209,11 @@ def _used_cores(manifest_or_host: Record) -> set[int]:
     placements = manifest_or_host.get("scenario", manifest_or_host)
     core_by_role = placements.get("cluster_placement") or placements.get("placement", {})
     return set(core_by_role.values())
+
+
+def damage_notes(summary: Summary) -> list[str]:
+    """Name the unreadable lines of a record, which its figures lack."""
+    return [summary.cut] if summary.cut else []
 
 
 def speed_notes(summary: Summary) -> Iterator[str]:
@@ -357,7 +362,9 @@ def length_notes(summary: Summary) -> Iterator[str]:
         scenes = summary.scenes
     blocks = min((costs.blocks for scene in scenes for costs in scene.costs), default=0)
     planned = scenario.blocks_asked
-    if not summary.manifest["complete"]:
+    if summary.cut:
+        yield f"Without those lines, the run is not finished: {blocks} of {planned} blocks."
+    elif not summary.manifest["complete"]:
         yield f"The run is not finished: {blocks} of {planned} blocks."
     elif blocks < planned:
         yield f"The time limit ended the run after {blocks} of {planned} blocks."
@@ -371,7 +378,9 @@ def _roughness_notes(summary: Summary) -> Iterator[str]:
         return
     if all(coverage.has_late_client(summary, scene) for scene in scenes):
         yield "Rough: your client started calls late, which their latency includes."
-    elif coverage.machine(summary) in (coverage.QUIET, coverage.UNSTEADY):
+        if coverage.machine(summary) == coverage.UNKNOWN:
+            yield "Other programs may be the cause: to measure their load, give each target's pid."
+    elif coverage.machine(summary) in (coverage.QUIET, coverage.UNSTEADY, coverage.UNKNOWN):
         yield f"Rough, from a disturbed window: {'; '.join(map(scene_names.title, scenes))}."
     else:
         yield "Rough: the machine was busy, so disturbed windows count too. See bench doctor."
