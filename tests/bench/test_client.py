@@ -220,7 +220,7 @@ def test_a_clients_late_calls_are_no_sign_of_a_busy_machine(custom):
 @pytest.mark.parametrize(
     ("client", "cause"),
     [
-        ("hangs", r"(?s)a call did not return within 5 s.*trio.Event\(\).wait"),
+        ("hangs", r"(?s)a call never returned.*lost its message.*trio.Event\(\).wait"),
         ("worker_raises", "ZeroDivisionError"),
         ("never_calls", "its calls never reach the server"),
         ("calls_nothing_known", "NoHandler"),

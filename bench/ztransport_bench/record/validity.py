@@ -30,6 +30,8 @@ OF_OTHER_WORK = {"load", "steal", THROTTLED}
 OF_THE_MACHINE = {"generator-bound", *OF_OTHER_WORK}
 """The kinds of reason that disturb a window, but do not fail it."""
 UNFINISHED = {"Unsent", "Unanswered", "DeadlineExceeded"}
+LOST = "Lost"
+"""The error of a client's call that never returned, although no request awaited a reply."""
 OVERLOAD_ERRORS = {*UNFINISHED, "Overloaded"}
 """The errors of messages that are offered faster than the server can handle them."""
 

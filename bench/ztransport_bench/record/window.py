@@ -73,6 +73,7 @@ class Window:
     in_flight_capped: int | None = None
     """The sends that had to wait for the server."""
     silent_s: float = 0
+    is_answered: bool = True
     errors: Mapping[str, int]
     statuses: Mapping[str, int] = field(default_factory=dict)
     per_second: Sequence[Second] = ()

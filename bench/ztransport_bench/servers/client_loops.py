@@ -6,7 +6,7 @@ import asyncio
 import ctypes
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
@@ -15,23 +15,34 @@ import trio
 Start = Callable[..., None]
 """Starts an async function, with its arguments, in a task."""
 
+CANCEL_S_MAX = 5.0
+"""Cancelled tasks ignore their cancellation if none of them ends for this long."""
 _TFD_TIMER_ABSTIME = 1
 
 
-def tasks() -> AbstractAsyncContextManager[Start]:
-    """Open a group of tasks. Those that still run at its end are cancelled."""
-    return _asyncio_tasks() if asyncio._get_running_loop() else _trio_tasks()
+def tasks(on_ignored: Callable[[], None]) -> AbstractAsyncContextManager[Start]:
+    """Open a group of tasks. Those that still run at its end are cancelled.
+
+    If they ignore that, the group can never end, so `on_ignored` must end the process.
+    """
+    return _asyncio_tasks(on_ignored) if asyncio._get_running_loop() else _trio_tasks(on_ignored)
 
 
 @asynccontextmanager
-async def _trio_tasks() -> AsyncIterator[Start]:
+async def _trio_tasks(on_ignored: Callable[[], None]) -> AsyncIterator[Start]:
     async with trio.open_nursery() as nursery:
-        yield nursery.start_soon
-        nursery.cancel_scope.cancel()
+        try:
+            yield nursery.start_soon
+        finally:
+            nursery.cancel_scope.cancel()
+            if nursery.child_tasks:  # No cancel scope applies to a system task.
+                trio.lowlevel.spawn_system_task(
+                    _watch_cancelled, lambda: len(nursery.child_tasks), trio.sleep, on_ignored
+                )
 
 
 @asynccontextmanager
-async def _asyncio_tasks() -> AsyncIterator[Start]:
+async def _asyncio_tasks(on_ignored: Callable[[], None]) -> AsyncIterator[Start]:
     running = set[asyncio.Task[None]]()
 
     def start(function: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> None:
@@ -40,9 +51,25 @@ async def _asyncio_tasks() -> AsyncIterator[Start]:
         task.add_done_callback(running.discard)
 
     async with asyncio.TaskGroup() as group:
-        yield start
-        for task in running:
-            task.cancel()
+        try:
+            yield start
+        finally:
+            for task in running:
+                task.cancel()
+            if running:  # Its timer keeps the task alive.
+                watch = _watch_cancelled(running.__len__, asyncio.sleep, on_ignored)
+                asyncio.create_task(watch)  # noqa: RUF006
+
+
+async def _watch_cancelled(
+    count_running: Callable[[], int],
+    sleep: Callable[[float], Awaitable[None]],
+    on_ignored: Callable[[], None],
+) -> None:
+    while running := count_running():
+        await sleep(CANCEL_S_MAX)
+        if count_running() == running:
+            on_ignored()
 
 
 async def readable(descriptor: int) -> None:

@@ -35,12 +35,8 @@ from ztransport_bench.servers import (
     start_up,
     user_code,
 )
-from ztransport_bench.servers.client_window import NO_CALL, UNANSWERED_NS, Window
-
-STUCK = (
-    f"a call did not return within {UNANSWERED_NS // 10**9} s, although no request awaited a "
-    "reply: see that each job comes back to the client that submitted it\nIt waits here:\n{}"
-)
+from ztransport_bench.servers.client_answers import Answers
+from ztransport_bench.servers.client_window import NO_CALL, SECOND_NS, Caller, Window
 
 Spec = dict[str, Any]
 Reply = Callable[[object], None]
@@ -65,8 +61,6 @@ class _Process:
         self._handler = handler
         self._reply = reply
         self._watchdog = start_up.Watchdog(start_s_max, self._report_failure)
-        self._timer = client_loops.Timer()
-        self._numbers = itertools.count()
         self._connections = 0
         self._peers: list[zt.Peer] = []
         self._tls: zt.TLSSession | None = None
@@ -122,8 +116,9 @@ class _Process:
             limits=zt.Limits(**node_server.LIMITS),
         ) as self._node:
             arguments = self._node, partial(self._connect, spec)
+            measure = partial(self._measure_windows, spec)
             await servicer_host.host_with(
-                self._setup, arguments, self._watchdog, partial(self._measure_windows, spec)
+                self._setup, arguments, self._watchdog, measure, self._report_error
             )
 
     async def _connect(self, spec: Spec) -> zt.Peer:
@@ -142,7 +137,16 @@ class _Process:
     async def _measure_windows(self, spec: Spec, call: Any) -> None:
         if not callable(call):
             raise BenchError(NO_CALL)
-        self._call = call
+        self._caller = Caller(
+            call,
+            itertools.count(),
+            client_loops.Timer(),
+            self._awaits_reply,
+            self._report_error,
+            slowest_ns=int((self._handler.busy_s + self._handler.waits_s) * SECOND_NS),
+            has_lost=spec["has_lost"],
+        )
+        self._answers = Answers(self._node)
         waited_s = time.monotonic() - start_up.quiet_clock()
         facts = {"loop": self._loop, "own_code": self._own_code, "waited_s": waited_s}
         self._reply({"event": "started", **facts, "code": self._handler.code or user_code.digest()})
@@ -155,13 +159,16 @@ class _Process:
             warm_up_s = spec["kept_warm_up_s" if spec["keep"] else "warm_up_s"]
 
     async def _measure(self, spec: Spec, warm_up_s: float) -> None:
+        warm_up = Window(self._caller, {**spec, "probe_after_s": None}, warm_up_s)
+        self._answers.begin()
         if warm_up_s:
-            await self._run_window({**spec, "probe_after_s": None}, warm_up_s)
+            await warm_up.run()
         messages, payload_bytes = self._traffic()
         self._reply({"event": "begin"})
         await self._read_line()
         cpu_s = time.process_time()
-        window = await self._run_window(spec, spec["seconds"])
+        window = Window(self._caller, spec, spec["seconds"])
+        await window.run()
         cpu_s = time.process_time() - cpu_s
         self._reply({"event": "end"})
         await self._read_line()
@@ -171,6 +178,8 @@ class _Process:
             {
                 "event": "result",
                 **window.result(),
+                "lost": warm_up.lost + window.lost,
+                "is_answered": self._answers.has_any(),
                 "cpu_s": cpu_s,
                 "has_traffic": messages_after != messages,
                 "bytes": bytes_after - payload_bytes,
@@ -178,16 +187,10 @@ class _Process:
             }
         )
 
-    async def _run_window(self, spec: Spec, seconds: float) -> Window:
-        window = Window(self._call, self._numbers, self._timer, spec, seconds)
-        await window.run(self._check_stuck_call)
-        return window
-
-    def _check_stuck_call(self, place: str) -> None:
-        """A call that waits for a reply counts against the server. Any other one hangs."""
-        counters = self._peer_statistics()
-        if not any(each.requests_in_flight or each.pending_calls for each in counters):
-            raise BenchError(STUCK.format(place))
+    def _awaits_reply(self) -> bool:
+        return any(
+            peer.requests_in_flight or peer.pending_calls for peer in self._peer_statistics()
+        )
 
     def _traffic(self) -> tuple[int, int]:
         """Count the connections and messages over the variant, and the node's payload bytes."""

@@ -13,6 +13,7 @@ import time
 from array import array
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from time import monotonic_ns
 from typing import Any
 
@@ -20,7 +21,7 @@ import numpy as np
 
 import ztransport as zt
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.record import histograms
+from ztransport_bench.record import histograms, validity
 from ztransport_bench.servers import client_loops, servicer_host, start_up
 from ztransport_bench.servers.client_loops import Start, Timer
 
@@ -34,22 +35,51 @@ BURST = 64
 """After this many overdue calls were started, they get to run."""
 PROBE_CALLS = 3
 NO_CALL = "it must return or yield an async function, which gets a call's number"
+LOST = (
+    "a call never returned, although no request awaited a reply. Either the server has lost its "
+    "message, or the job does not come back to the client that submitted it"
+)
+IGNORES_CANCELLATION = (
+    "a call did not return within 5 s of its window, and then ignored its cancellation: catch "
+    "`Exception`, and not `BaseException` or everything with a bare `except:`\nIt waits here:\n{}"
+)
+LOST_NS = UNANSWERED_NS // 2
+"""The last calls are lost if none has ended for this long, and no request awaits a reply."""
+LOST_AGAIN_NS = SECOND_NS // 5
+LOST_AGAIN_FACTOR = 4
+"""After a loss, the check fails anyway. So that the run does not take hours, later windows wait
+only that long, or this many times as long as the slowest call took.
+"""
+
+
+@dataclass(slots=True)
+class Caller:
+    """What all windows of a process share."""
+
+    call: Callable[[int], object]
+    numbers: Iterator[int]
+    timer: Timer
+    awaits_reply: Callable[[], bool]
+    """Whether a request is in flight. A call that waits for its reply is late, and not lost."""
+    fail: Callable[[BaseException], None]
+    """Reports an error that cannot be raised, and ends the process."""
+    slowest_ns: int
+    has_lost: bool
+
+    @property
+    def patience_ns(self) -> int:
+        """The silence after which a window's last calls are lost."""
+        if not self.has_lost:
+            return LOST_NS
+        return min(LOST_NS, max(LOST_AGAIN_NS, LOST_AGAIN_FACTOR * self.slowest_ns))
 
 
 class Window:
     """Makes calls for some seconds. `spec` is a request in the load generator's format."""
 
-    def __init__(
-        self,
-        call: Callable[[int], object],
-        numbers: Iterator[int],
-        timer: Timer,
-        spec: Mapping[str, Any],
-        seconds: float,
-    ) -> None:
-        self._call = call
-        self._numbers = numbers
-        self._timer = timer
+    def __init__(self, caller: Caller, spec: Mapping[str, Any], seconds: float) -> None:
+        self._caller = caller
+        self._timer = caller.timer
         self._spec = spec
         self._length_ns = int(seconds * SECOND_NS)
         self._is_open = spec["load"]["mode"] == "open"
@@ -57,30 +87,35 @@ class Window:
         """For each completed call: when it was due, began and ended."""
         self._counts = dict.fromkeys(("sent", "rejected", "shed", "in_flight_capped"), 0)
         self._errors = Counter[str]()
-        self._first_error: tuple[str, str] | None = None
+        self._first_errors: dict[str, str] = {}
+        """The text of the first error of each kind."""
+        self._raised: BaseException | None = None
+        self._lost_at = ""
         self._awaited: dict[int, object] = {}
         self._tasks = self._probes = 0
         """The tasks that make calls, and those among them whose call is not counted."""
-        self._is_draining = False
+        self._is_draining = self._is_over = False
         self._last_end_ns = self._silent_ns = self._overdue_ns = 0
 
-    async def run(self, on_stuck: Callable[[str], None]) -> None:
-        """Make the calls. Raises what one of them raises, unless that is a `zt.Error`.
-
-        If calls are given up and none has ended for seconds, `on_stuck` learns where one waits.
-        """
+    async def run(self) -> None:
+        """Make the calls. Raises what one of them raises, unless that is a `zt.Error`."""
         self._begun_ns = monotonic_ns()
         end_ns = self._begun_ns + self._length_ns
         runnable_s = _runnable_s()
-        async with client_loops.tasks() as start:
+        async with client_loops.tasks(self._report_ignored_cancellation) as start:
             await (self._pace(start, end_ns) if self._is_open else self._repeat(start, end_ns))
             # Either measure misses something: a blocking call, or many short ones.
             busy_ns = max((_runnable_s() - runnable_s) * SECOND_NS, self._overdue_ns)
             self._busy_share = min(1.0, busy_ns / (monotonic_ns() - self._begun_ns))
             await self._drain(start, end_ns)
-            self._seconds = (monotonic_ns() - self._begun_ns) / SECOND_NS
-            if self._tasks and monotonic_ns() - self._last_end_ns > UNANSWERED_NS / 2:
-                on_stuck(start_up.waiting_place(next(iter(self._awaited.values()), None)))
+            self._is_over = True
+
+    def _report_ignored_cancellation(self) -> None:
+        ignored = BenchError(IGNORES_CANCELLATION.format(self._waiting_place()))
+        self._caller.fail(self._raised or ignored)
+
+    def _waiting_place(self) -> str:
+        return start_up.waiting_place(next(iter(self._awaited.values()), None))
 
     async def _wait(self, until_ns: int) -> None:
         """Wait, and note for how much longer the client kept the event loop to itself."""
@@ -126,13 +161,44 @@ class Window:
     async def _drain(self, start: Start, end_ns: int) -> None:
         """Wait for the last calls. If they are late, a few more show whether the server pauses."""
         self._is_draining = True
+        self._drained_ns = monotonic_ns()
         if self._tasks and (after_s := self._spec["probe_after_s"]):
             await self._timer.until(end_ns + int(after_s * SECOND_NS))
             if self._tasks:
                 await self._probe(start)
-        if self._tasks:
-            await self._timer.until(monotonic_ns() + UNANSWERED_NS)
-        self._errors["Unanswered"] += self._tasks - self._probes
+        await self._await_last_calls()
+        if self._are_lost():
+            self._count_lost()
+        else:
+            self._errors["Unanswered"] += self._tasks - self._probes
+            self._seconds = (monotonic_ns() - self._begun_ns) / SECOND_NS
+
+    async def _await_last_calls(self) -> None:
+        give_up_ns = monotonic_ns() + UNANSWERED_NS
+        step_ns = LOST_AGAIN_NS if self._caller.has_lost else UNANSWERED_NS
+        while self._tasks and monotonic_ns() < give_up_ns and not self._are_lost():
+            await self._timer.until(min(give_up_ns, monotonic_ns() + step_ns))
+
+    @property
+    def _silent_since_ns(self) -> int:
+        return max(self._last_end_ns, self._drained_ns)
+
+    def _are_lost(self) -> bool:
+        is_silent = monotonic_ns() - self._silent_since_ns >= self._caller.patience_ns
+        return bool(self._tasks) and is_silent and not self._caller.awaits_reply()
+
+    def _count_lost(self) -> None:
+        """Count the remaining calls as failed. The wait for them is no part of the window."""
+        self._caller.has_lost = True
+        self._errors[validity.LOST] = self._tasks
+        self._first_errors[validity.LOST] = LOST
+        self._lost_at = self._waiting_place()
+        self._seconds = (self._silent_since_ns - self._begun_ns) / SECOND_NS
+
+    @property
+    def lost(self) -> int:
+        """The number of lost calls."""
+        return self._errors[validity.LOST]
 
     async def _probe(self, start: Start) -> None:
         probed_ns = monotonic_ns()
@@ -168,26 +234,29 @@ class Window:
     async def _time_call(self, due_ns: int) -> None:
         begun_ns = monotonic_ns()
         error = await self._attempt()
+        if self._is_over:  # It has caught its cancellation, and was counted already.
+            return
         if isinstance(error, zt.Rejected | zt.Overloaded):
             self._counts["rejected"] += 1
             self._counts["shed"] += isinstance(error, zt.Overloaded)
         elif error is not None:
             self._errors[type(error).__name__] += 1
-            self._first_error = self._first_error or (type(error).__name__, str(error))
+            self._first_errors.setdefault(type(error).__name__, str(error))
             return
         self._times_ns.extend((due_ns, begun_ns, self._last_end_ns))
 
     async def _attempt(self) -> zt.Error | None:
         """Make one call, and return its error."""
-        number = next(self._numbers)
+        number = next(self._caller.numbers)
         try:
-            self._awaited[number] = awaited = self._call(number)
+            self._awaited[number] = awaited = self._caller.call(number)
             if not inspect.isawaitable(awaited):
                 raise BenchError(NO_CALL)  # noqa: TRY301
             await awaited
         except Exception as raised:
             errors = list(servicer_host.leaves(raised))  # A call may have tasks of its own.
             if not all(isinstance(error, zt.Error) for error in errors):
+                self._raised = self._raised or raised
                 raise
             return next(error for error in errors if isinstance(error, zt.Error))
         finally:
@@ -199,12 +268,15 @@ class Window:
         """Return the load generator's report of the window, but for what only the node knows."""
         due, begun, ended = np.array(self._times_ns, np.int64).reshape(-1, 3).T
         latencies = {"response": ended - due, "service": ended - begun, "send_delay": begun - due}
+        slowest_ns = int(latencies["service"].max(initial=0))
+        self._caller.slowest_ns = max(self._caller.slowest_ns, slowest_ns)
         return {
             **self._counts,
             "completed": len(due),
             "errors": dict(+self._errors),
             "statuses": {},
-            "first_error": self._first_error,
+            "first_error": self._first_error(),
+            "lost_at": self._lost_at,
             "seconds": self._seconds,
             "busy_share": self._busy_share,
             "silent_s": self._silent_ns / SECOND_NS,
@@ -215,6 +287,11 @@ class Window:
                 for kind, ns in latencies.items()
             },
         }
+
+    def _first_error(self) -> tuple[str, str] | None:
+        """Return the first error's name and text. One that overload cannot explain comes first."""
+        errors = self._first_errors.items()
+        return min(errors, key=lambda error: error[0] in validity.OVERLOAD_ERRORS, default=None)
 
     def _per_second(self, due_ns: Any, latencies_ns: Any) -> list[dict[str, float | None]]:
         if not self._is_open or self._length_ns <= SECOND_NS:

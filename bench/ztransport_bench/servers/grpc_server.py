@@ -158,7 +158,7 @@ async def _serve(options: argparse.Namespace, job: Job | None, reply: Callable[.
     with start_up.Watchdog(job.start_s_max, report_hang) as watchdog:
         register = job.handler.load()
     server = _create_server(options)
-    await servicer_host.host(register, server, watchdog, ready)
+    await servicer_host.host(register, server, watchdog, ready, reply)
 
 
 def main() -> None:

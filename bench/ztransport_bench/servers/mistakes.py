@@ -116,14 +116,19 @@ def is_set_up(result: object) -> bool:
     return inspect.isasyncgen(generator) or inspect.isgenerator(generator)
 
 
-def _messages(error: BaseException) -> Iterator[str]:
-    """Yield the text of an error, of its causes, and of the members of a group."""
+def with_causes(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error, its causes, and the members of a group."""
     errors = [error]
     for current in errors:  # The list grows during the loop.
         behind = [current.__cause__, current.__context__]
         if isinstance(current, BaseExceptionGroup):
             behind += current.exceptions
         errors += [other for other in behind if other and other not in errors]
+        yield current
+
+
+def _messages(error: BaseException) -> Iterator[str]:
+    for current in with_causes(error):
         # A bare `assert` has no text but its source line.
         text = str(current) or _last_source_line(current)
         yield f"{type(current).__name__}: {text}"

@@ -281,7 +281,7 @@ class _Process:
             await ready(handle)
 
         server = routes if self._job.publishes else node
-        await servicer_host.host(self._function, server, self._watchdog, on_started)
+        await servicer_host.host(self._function, server, self._watchdog, on_started, self._reply)
 
     async def serve(self) -> None:
         """Serve one variant."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from ztransport.cli._terminal import printable
+from ztransport_bench.record.validity import LOST
 from ztransport_bench.servers import mistakes
 
-__all__ = ["of_call", "of_connection", "without"]
+__all__ = ["of_call", "of_connection", "of_first_error", "without"]
 
 CAUSE_CHARACTERS_MAX = 300
 CREDENTIALS = "check the token and the client certificate"
@@ -42,6 +44,13 @@ def of_call(method: str, name: str, text: str) -> str:
     else:
         remedy = CALL_REMEDIES.get(name, "see the log of the server")
     return f"{method} ended with {cause}: {remedy}"
+
+
+def of_first_error(result: Mapping[str, Any], secrets: Iterable[str] = ()) -> str:
+    """Describe the first error of a window that had any, in that error's own words."""
+    name, text = result.get("first_error") or ("Unanswered", "its request got no reply in time")
+    cause = f"{name}: {_as_line(without(secrets, text))}"
+    return f"{cause}\nIt waits here:\n{result['lost_at']}" if name == LOST else cause
 
 
 def of_connection(refusal: str, *, is_encrypted: bool) -> str:

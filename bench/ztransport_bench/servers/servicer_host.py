@@ -12,12 +12,17 @@ from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any, NoReturn
 
+import ztransport as zt
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.servers import mistakes
+from ztransport_bench.servers import mistakes, user_code
 from ztransport_bench.servers.start_up import Watchdog
 
 END_S = 1.0
 """How long a servicer's exit code may run. Tasks that have not ended by then are cancelled."""
+_PEER_IS_GONE = ("ShuttingDown", "DeadlineExceeded", "QuorumMissed")
+"""The errors of a call to a stopped peer that are no `ConnectionError`. They are not imported,
+because `--before` may run an earlier release.
+"""
 
 Function = Callable[..., Any]
 
@@ -27,17 +32,33 @@ class WrongServer(Exception):
 
 
 async def host(
-    setup: Function, server: object, watchdog: Watchdog, ready: Callable[[], Awaitable[None]]
+    setup: Function,
+    server: object,
+    watchdog: Watchdog,
+    ready: Callable[[], Awaitable[None]],
+    reply: Callable[[object], None],
 ) -> None:
     """Set up the server, call `ready`, and serve until SIGTERM, which ends the process.
 
-    Raises WrongServer, or the error of the servicer, of one of its tasks, or of `ready`.
+    An error of the servicer's exit code goes to `reply`. Before SIGTERM, it raises WrongServer, or
+    the error of the servicer, of one of its tasks, or of `ready`.
     """
+
+    def on_exit_error(error: BaseException) -> None:
+        # The run stops a servicer's clients before it, and its peers with it.
+        if not any(map(_is_due_to_stopped_peer, mistakes.with_causes(error))):
+            reply({"event": "failed", "error": user_code.described(error).rstrip()})
+
     try:
-        await host_with(setup, (server,), watchdog, lambda _: ready())
+        await host_with(setup, (server,), watchdog, lambda _: ready(), on_exit_error)
     except Exception as error:
         failure = error
     raise _cause(failure, server)
+
+
+def _is_due_to_stopped_peer(error: BaseException) -> bool:
+    is_of_connection = isinstance(error, ConnectionError) or type(error).__name__ in _PEER_IS_GONE
+    return isinstance(error, zt.Error) and is_of_connection
 
 
 async def host_with(
@@ -45,8 +66,12 @@ async def host_with(
     arguments: tuple[object, ...],
     watchdog: Watchdog,
     ready: Callable[[Any], Awaitable[None]],
+    on_exit_error: Callable[[BaseException], None],
 ) -> NoReturn:
-    """Like `host`, for a function of any arguments. `ready` gets what that returns or yields."""
+    """Like `host`, for a function of any arguments. `ready` gets what that returns or yields.
+
+    `on_exit_error` gets each error after SIGTERM, except the cancellation that ends the exit code.
+    """
     loop = _Asyncio() if asyncio._get_running_loop() else _Trio()
     failure = None
     is_terminated = False
@@ -64,13 +89,24 @@ async def host_with(
             else:
                 await await_sigterm()
                 is_terminated = True
-                # A failure during the shutdown must not be saved, since that would end the run.
+                # Handlers now fail because their callers are gone, which must not end the run.
                 logging.getLogger("ztransport").handlers.clear()
-    except Exception as error:
-        failure = failure or error
+    except BaseException as error:  # `pytest.fail` and `sys.exit` raise no `Exception`.
+        if is_terminated:
+            for leaf in leaves(error):
+                if not (loop.is_cancellation(leaf) or _is_clean_exit(leaf)):
+                    on_exit_error(leaf)
+        elif isinstance(error, Exception):
+            failure = failure or error
+        else:
+            raise
     if is_terminated:
         os._exit(0)  # A normal exit would wait for the servicer's threads.
     raise failure or RuntimeError("it cancelled itself while it served")
+
+
+def _is_clean_exit(error: BaseException) -> bool:
+    return isinstance(error, SystemExit) and not error.code
 
 
 async def _enter(
@@ -129,6 +165,10 @@ class _Asyncio:
     def cancel_soon(self) -> None:
         self._timeout.reschedule(asyncio.get_running_loop().time() + END_S)
 
+    def is_cancellation(self, error: BaseException) -> bool:
+        is_our_timeout = isinstance(error, TimeoutError) and self._timeout.expired()
+        return is_our_timeout or isinstance(error, asyncio.CancelledError)
+
     def on_sigterm(self) -> Callable[[], Awaitable[object]]:
         event = asyncio.Event()
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, event.set)
@@ -145,12 +185,16 @@ class _Trio:
         self._event = trio.Event()
         self._token = trio.lowlevel.current_trio_token()
         self._now = trio.current_time
+        self._cancelled = trio.Cancelled
 
     async def open_scope(self, stack: contextlib.AsyncExitStack) -> None:
         stack.enter_context(self._scope)
 
     def cancel_soon(self) -> None:
         self._scope.deadline = self._now() + END_S
+
+    def is_cancellation(self, error: BaseException) -> bool:
+        return isinstance(error, self._cancelled)
 
     def on_sigterm(self) -> Callable[[], Awaitable[object]]:
         signal.signal(signal.SIGTERM, lambda *_: self._token.run_sync_soon(self._event.set))

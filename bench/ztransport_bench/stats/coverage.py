@@ -79,6 +79,8 @@ def fault(summary: Summary) -> str | None:
     """Explain in one line, with the remedy, why a run is invalid; None if it is valid."""
     if summary.cut is not None:
         return summary.cut
+    if summary.manifest.get("raised_at_exit"):
+        return "the run is not finished, because your code failed: fix that, and measure again"
     if not summary.manifest["complete"]:
         command = summary.manifest["command"]
         return f"the run is not finished: `{command}` resumes it"

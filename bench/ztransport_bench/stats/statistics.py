@@ -340,6 +340,8 @@ class Summary:
     """The part of the user's server's CPU time that fell between windows; 0 if that is ordinary."""
     _crowded: int = 0
     """The windows with much load of other programs, whether or not that made them invalid."""
+    _unanswered: tuple[str, ...] = ()
+    """The targets that have answered or acknowledged no call."""
     _swing: float = 1.0
     """The machine's speed at its 90th percentile, divided by that at its 10th."""
     _followers: follower_findings.Findings = field(default_factory=follower_findings.Findings)
@@ -406,10 +408,17 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
         _crowded=sum(
             (window.foreign_share or 0) > validity.FOREIGN_SHARE_MAX for window in windows
         ),
+        _unanswered=_list_unanswered(run.rows),
         _swing=machine_speed.swing(run.rows),
         _followers=follower_findings.summarise_followers(run.rows),
         _limits=limits,
     )
+
+
+def _list_unanswered(windows: Sequence[Window]) -> tuple[str, ...]:
+    answered = {window.variant for window in windows if window.count and window.is_answered}
+    silent = {window.variant for window in windows if not window.is_answered}
+    return tuple(sorted(silent - answered))
 
 
 def _with_states(scenes: list[Scene], manifest: Record) -> list[Scene]:

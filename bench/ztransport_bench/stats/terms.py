@@ -50,6 +50,7 @@ P99_UP_TO = "p99 up to"  # µs
 P99_SPAN = "p99 from"  # the two ends of an interval, in µs
 FEW_SAMPLES = "too few samples for p99"
 FEW_BLOCKS = "too few blocks for p99"
+NO_ANSWER = "no call was answered or acknowledged"
 NOT_OFFERED = "rate not offered"
 NOT_SUSTAINED = "no sustained load"
 CUT_SHORT = "sustained load too short"

@@ -6,7 +6,7 @@ every argument and result must be picklable, and each clock is read on its own h
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import cache, cached_property, partial
@@ -15,7 +15,7 @@ from typing import Any
 
 from ztransport_bench import proxies
 from ztransport_bench.host import activity, cpu, environment, machine, tls_settings
-from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.errors import BenchError, HandlerError
 from ztransport_bench.host.logs import ServerLog
 from ztransport_bench.host.memory import Gauge, Sampler
 from ztransport_bench.host.placement import Placement, placement, spare_core
@@ -201,6 +201,31 @@ class Agent:
             self.files, self._folder, self._cores, self._proxy, ports, self._job, self._work
         )
 
+    def finish_clients(self, loaded: Collection[Variant]) -> None:
+        """End the user's clients, as `Clients.finish` does."""
+        if self._clients:
+            self._clients.finish(loaded)
+
+    def finish_servers(self, loaded: Collection[Variant]) -> None:
+        """Stop all processes. Raises HandlerError if the exit code of a `loaded` servicer fails."""
+        stacks = [self.stacks[variant.key] for variant in loaded if variant.key in self.stacks]
+        try:
+            for stack in self.stacks.values():
+                stack.kill()
+            for stack in stacks:
+                if failure := stack.exit_failure():
+                    raise self._exit_error(stack.variant, failure)
+        finally:
+            self._stop_all()
+
+    def _exit_error(self, variant: Variant, failure: str) -> HandlerError:
+        work = self._site_of(variant).work
+        assert work is not None  # only the user's code has exit code
+        assert work.handler is not None
+        error = HandlerError(f"{work.handler.title} failed: {failure}")
+        error._is_at_exit = not variant.is_before
+        return error
+
     def _stop_all(self) -> None:
         self.watched_memory()
         with ExitStack() as cleanup:
@@ -229,9 +254,7 @@ class Agent:
             node_server.failure_file(self._job).unlink(missing_ok=True)
 
     def has_raised(self) -> bool:
-        """Whether the user's code, but not that of `--before`, has raised on this host."""
-        if self._clients and self._clients.has_failed:
-            return True
+        """Whether the user's server, but not that of `--before`, has failed on this host."""
         return bool(self._job and node_server.failure_file(self._job).exists())
 
     def new_crashes(self) -> list[dict[str, Any]]:

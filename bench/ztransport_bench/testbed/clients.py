@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pickle
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -15,10 +15,11 @@ from typing import Any
 
 from ztransport_bench.host.errors import BenchError, ClientError
 from ztransport_bench.host.processes import Role, python_command
+from ztransport_bench.host.user_server import STOPPED
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.record import histograms
-from ztransport_bench.servers import client_process, start_up
+from ztransport_bench.servers import client_process, refusals, start_up
 from ztransport_bench.testbed import preflight
 from ztransport_bench.testbed.load_generator import Generator, Result
 from ztransport_bench.testbed.stack import VARIANT_VARIABLE
@@ -34,8 +35,10 @@ Line = Mapping[str, Any]
 class Client(Generator):
     """One process of the user's client. Whatever goes wrong in it raises ClientError."""
 
-    def __init__(self, handler: Handler, role: Role) -> None:
+    def __init__(self, handler: Handler, role: Role, *, has_lost: bool) -> None:
         super().__init__(role)
+        self.has_lost = has_lost
+        """Whether this process, or an earlier one of its variant, has had a lost call."""
         self._handler = handler
         self._idle_calls = 0
         self.facts: Result = {}
@@ -43,12 +46,11 @@ class Client(Generator):
         self.wrong_loop: str | None = None
         """The guessed event loop, if the client's error points to the other one."""
         self.is_busy = False
-        self.has_failed = False
 
     def prepare(self, line: Line) -> None:
         """Begin a measurement. The first one sets up the client."""
         self.is_busy = True
-        super().prepare(line)
+        super().prepare({**line, "has_lost": self.has_lost})
         if not self.facts:
             self.facts = self._answer(start_up.wait_s(self._handler))
 
@@ -56,6 +58,7 @@ class Client(Generator):
         """Fetch the result of the measurement that has just ended."""
         result = super().result()
         self.is_busy = False
+        self.has_lost |= result["lost"] > 0
         self._idle_calls = 0 if result["has_traffic"] else self._idle_calls + result["completed"]
         if self._idle_calls >= IDLE_CALLS_MAX:
             raise self._failure(NO_TRAFFIC)
@@ -73,7 +76,6 @@ class Client(Generator):
         return message
 
     def _failure(self, cause: str) -> ClientError:
-        self.has_failed = True
         return ClientError(f"{self._handler.title} failed: {cause}")
 
     def tried(self, line: Line) -> Handler:
@@ -85,8 +87,7 @@ class Client(Generator):
         result = self._finish()
         times = histograms.decoded(result, "service")
         if times is None:
-            name, text = result["first_error"] or ("its request got no reply", "see the server")
-            raise self._failure(f"{name}: {text}")
+            raise self._failure(refusals.of_first_error(result))
         if not result["has_traffic"]:
             self.prepare({**line, "calls_max": IDLE_CALLS_MAX})
             if not self._finish()["has_traffic"]:
@@ -112,6 +113,16 @@ class Client(Generator):
             self.role.tell(None)
             self.role.terminate()
 
+    def raise_exit_failure(self) -> None:
+        """Wait for the exit code after `begin_to_close`. Raises ClientError if it fails."""
+        cause = self.role.exit_failure()
+        if not cause and (status := self.role.wait(0.1)) not in (None, *STOPPED):
+            cause = f"it ended with status {status}"
+        if cause:
+            error = self._failure(cause)
+            error._is_at_exit = True
+            raise error
+
 
 class Clients:
     """The running clients of one host. Each starts with its variant's first window."""
@@ -122,6 +133,8 @@ class Clients:
         self._paths = preflight.shipped(handler, folder).paths
         self._folder = folder
         self._running: dict[str, Client] = {}
+        self._losers = set[str]()
+        """The keys of the variants whose stopped clients have had a lost call."""
 
     def of(self, variant: Variant, core: int) -> Client:
         """Return a variant's client, which is started if necessary. Raises OSError."""
@@ -136,7 +149,9 @@ class Clients:
                 core=core,
                 variables={VARIANT_VARIABLE: variant.side},
             )
-            self._running[variant.key] = Client(self._handler, role)
+            self._running[variant.key] = Client(
+                self._handler, role, has_lost=variant.key in self._losers
+            )
         return self._running[variant.key]
 
     def tried(self, variant: Variant, core: int, line: Line) -> Handler:
@@ -152,11 +167,6 @@ class Clients:
         self._handler = replace(self._handler, loop=other_loop)
         return self.of(variant, core).tried(line)
 
-    @property
-    def has_failed(self) -> bool:
-        """Whether a client that has not been stopped since has failed."""
-        return any(client.has_failed for client in self._running.values())
-
     def stop(self, variant: Variant) -> None:
         """End a variant's client, if it runs."""
         self._stop([variant.key] if variant.key in self._running else [])
@@ -169,9 +179,18 @@ class Clients:
         """End all clients. That comes before their servers' end, or their streams would raise."""
         self._stop(list(self._running))
 
-    def _stop(self, keys: list[str]) -> None:
+    def finish(self, loaded: Collection[Variant]) -> None:
+        """End all clients. Raises ClientError if the exit code of a `loaded` variant's fails."""
+        self._stop(list(self._running), judged={variant.key for variant in loaded})
+
+    def _stop(self, keys: list[str], judged: Collection[str] = ()) -> None:
+        clients = {key: self._running.pop(key) for key in keys}
         with ExitStack() as closing:
-            for key in keys:
-                client = self._running.pop(key)
+            for key, client in clients.items():
                 closing.callback(client.close)
                 client.begin_to_close()
+                if client.has_lost:
+                    self._losers.add(key)
+            for key, client in clients.items():
+                if key in judged:
+                    client.raise_exit_failure()

@@ -218,6 +218,10 @@ def merged(results: Sequence[Result]) -> Result:
     total = dict(results[0])
     for key in _SUMMED_KEYS:
         total[key] = sum(result[key] for result in results)
+    total["lost"] = sum(result.get("lost", 0) for result in results)
+    total["is_answered"] = any(result.get("is_answered", True) for result in results)
+    failed = next((result for result in results if result.get("first_error")), {})
+    total |= {key: failed.get(key) for key in ("first_error", "lost_at")}
     for key in ("errors", "statuses"):
         counts = Counter[str]()
         for result in results:

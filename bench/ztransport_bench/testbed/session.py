@@ -25,7 +25,7 @@ from ztransport_bench.testbed import edge, follower_watch
 from ztransport_bench.testbed.agent import Agent
 from ztransport_bench.testbed.hosts import HostLost, Hosts
 from ztransport_bench.testbed.launch import Launch
-from ztransport_bench.testbed.load_generator import Asked, Measured, Refused, merged
+from ztransport_bench.testbed.load_generator import Asked, Measured, Refused, Result, merged
 from ztransport_bench.testbed.stack import Stack
 
 __all__ = ["Outcome", "Session"]
@@ -87,6 +87,11 @@ class Session:
         self.generation = -1
         self.skipped: dict[str, str] = {}
         self.on_crash: Callable[[dict[str, Any]], None] = lambda _: None
+        self.on_lost: Callable[[str, int], None] = lambda *_: None
+        """Receives a variant's name, and the calls of the user's client that a window has lost."""
+        self._loaded = set[Variant]()
+        """The variants whose processes have had a window. Exit code may need one to work."""
+        self._shown_errors = set[str]()
         self.hops: dict[str, object] = {}
         self.cluster_hops: dict[str, list[dict[str, object]]] = {}
         """What a capture showed on each hop of a cluster, by the variant's name."""
@@ -331,9 +336,22 @@ class Session:
             for crash in agent.new_crashes():
                 self.on_crash(crash)
 
+    def finish(self) -> None:
+        """Stop all processes. Raises HandlerError if the user's code after `yield` fails."""
+        loaded, self._loaded = self._loaded, set()
+        try:
+            for agent in self.hosts.generators:
+                agent.finish_clients(loaded)
+            self.report_crashes()
+            for agent in self.hosts.all:
+                agent.finish_servers(loaded)
+        finally:  # A failure of the server is the cause of the client's.
+            if loaded:
+                self.hosts.broker.raise_handler_failure()
+
     def reset(self, generation: int) -> None:
         """Stop all processes, and begin a generation that has only the load generators."""
-        self.report_crashes()
+        self.finish()
         self.generation = generation
         self._open_references = set()
         self.start_s = 0.0
@@ -356,6 +374,7 @@ class Session:
         return Launch(self.hosts, variant, tapped and variant.is_cluster)
 
     def _stop(self, variant: Variant) -> None:
+        self._loaded.discard(variant)
         self.report_crashes()
         for agent in self.hosts.all:
             agent.stop(variant)
@@ -485,10 +504,12 @@ class Session:
         if spec.variant.is_reference and spec.rate and spec.variant not in self._open_references:
             self._open_references.add(spec.variant)
             self._start(spec.variant)
+        self._loaded.add(spec.variant)
         measured = None
         failures = []
         try:
             measured = self._measure_with_retries(spec)
+            self._report_errors(spec, measured.said)
         except ClientError:
             # The server's failure or crash comes first: it breaks the client's streams too.
             self.hosts.broker.raise_handler_failure()
@@ -512,6 +533,24 @@ class Session:
         if spec.variant.target and (ended := self.hosts.broker.target_exit(spec.variant)):
             failures.append(ended)
         return Outcome(self.generation, measured, (*exits, *failures))
+
+    def _report_errors(self, spec: Asked, result: Result) -> None:
+        """Count the lost calls, and show each kind of failure once. No record gets its text."""
+        if result.get("lost") and not spec.variant.is_before:
+            self.on_lost(spec.variant.name, result["lost"])
+        name, _ = result.get("first_error") or ("", "")
+        is_failure = name in result["errors"].keys() - validity.OVERLOAD_ERRORS
+        is_users_load = spec.work.client or spec.variant.target
+        if is_users_load and is_failure and name not in self._shown_errors:
+            self._shown_errors.add(name)
+            cause = self.first_error(spec, result)
+            self._tell(f"warning: a call failed with {spec.variant.side}: {cause}")
+
+    def first_error(self, spec: Asked, result: Result) -> str:
+        """Describe a window's first error in its own words, without the values of metadata."""
+        target = spec.variant.target
+        metadata = target.sent(spec.work.metadata) if target else spec.work.metadata
+        return refusals.of_first_error(result, dict(metadata).values())
 
     def _measure_with_retries(self, spec: Asked) -> Measured:
         """Measure a window, and repeat it if the generator stalled from its start to its end."""

@@ -398,6 +398,10 @@ class Stack:
         while self._stateless:
             self._stateless.pop().abort()
 
+    def exit_failure(self) -> str | None:
+        """Wait for the servicers' exit code after `kill`, and return its first failure, if any."""
+        return next(filter(None, (servicer.exit_failure() for servicer in self._servicers)), None)
+
     def close(self) -> None:
         """Stop all of the variant's processes on this host."""
         self.kill()

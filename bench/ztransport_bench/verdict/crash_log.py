@@ -1,4 +1,4 @@
-"""Reads from a manifest which processes crashed, and whether the user's code raised."""
+"""Reads from a manifest the crashes, the lost calls, and whether the user's code failed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,16 @@ def crash_reason(manifest: Record, variant: str) -> Reason | None:
     for crash in list_crashes(manifest):
         if crash["is_users"] or crash["variant"] == variant:
             return Reason(CRASHED)
-    return Reason(FAILED) if manifest.get("has_raised") else None
+    has_failed = manifest.get("has_raised") or variant in lost_calls(manifest)
+    return Reason(FAILED) if has_failed else None
+
+
+def lost_calls(manifest: Record) -> dict[str, int]:
+    """Count each variant's lost calls, also those of warm-ups and of the calibration.
+
+    A search for capacity overloads on purpose, so only the windows at its rate count against it.
+    """
+    return {} if manifest["scenario"].get("ladder") else dict(manifest.get("lost_calls", {}))
 
 
 def describe_crash(crash: Record) -> str:
@@ -29,7 +38,9 @@ def describe_crash(crash: Record) -> str:
     return f"in the variant {crash['variant']}{side}, the {crash['cause']}"
 
 
-def when_raised(manifest: Record) -> str:
-    """Say when the user's code raised the exception that a record notes."""
-    variant = manifest.get("raised_at_start_of")
-    return f"at a start of the variant {variant}" if variant else "under load"
+def describe_failure(manifest: Record) -> str:
+    """Say how and when the user's code failed, for a record with `has_raised`."""
+    how = "raised an exception" if manifest.get("has_traceback", True) else "failed"
+    if variant := manifest.get("raised_at_start_of"):
+        return f"your code {how} at a start of the variant {variant}"
+    return f"your code {how} {'after its' if manifest.get('raised_at_exit') else 'under'} load"

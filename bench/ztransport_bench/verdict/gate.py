@@ -3,13 +3,14 @@
 A decision says which variant to use. A check, which gates a build, asks whether the run has shown
 that the program is healthy. It makes these findings, in this order:
 
-1. It fails if a process crashed, if messages failed, or if the user's code raised an exception.
+1. It fails if a process crashed, if messages failed, or if the user's code failed.
 2. It is inconclusive if the run is not finished. Nothing further is judged then.
 3. It fails if too many replies were rejections.
 4. It is inconclusive if too few blocks are valid.
 5. With `--before`, it fails if the change is dearer, and is inconclusive if the comparison is.
 6. It passes if one candidate carries the load, or with `--target` if all endpoints do. Otherwise it
-   fails, or is inconclusive while a candidate may yet carry it.
+   fails, or is inconclusive while a candidate may yet carry it. An endpoint that has answered no
+   call is always inconclusive.
 
 The worst finding is the outcome, and the first among equals. So a failure outweighs any doubt, and
 a check passes only what the run has shown. `report/check_line.py` puts the outcome into words.
@@ -60,7 +61,7 @@ def _list_findings(
     is_complete = summary.manifest["complete"]
     if crash_log.list_crashes(summary.manifest):
         yield Outcome(FAILED, CRASH)
-    if is_complete and (names := _variants_with_losses(summary, load.rate or 0)):
+    if names := _variants_with_losses(summary, load.rate or 0):
         yield Outcome(FAILED, LOSSES, dict.fromkeys(names, Reason(terms.FAILED)))
     if summary.manifest.get("has_raised"):
         yield Outcome(FAILED, EXCEPTION)
@@ -79,10 +80,10 @@ def _list_findings(
 def _variants_with_losses(summary: Summary, rate: float) -> list[str]:
     """List the variants whose messages failed, except advisory ones."""
     scenario = summary.scenario
-    scenes = [*summary.scenes, *summary._sustained_loads]
+    scenes = [*summary.scenes, *summary._sustained_loads] if summary.manifest["complete"] else []
     if scenario.ladder:  # A search for capacity overloads on purpose, above the rate that it finds.
         scenes = [scene for scene in scenes if (scene.rate or 0) <= rate]
-    names = []
+    names = list(crash_log.lost_calls(summary.manifest))
     for scene in scenes:
         names += [costs.variant for costs in scene.costs if costs.failed]
     return [name for name in names if name not in scenario.advisory]
@@ -136,7 +137,11 @@ def _divide_candidates(summary: Summary, judged: Judged) -> Division:
     for name, reason in list(failed.items()):
         if reason.cause == terms.GENERATOR_BEHIND:
             unsure[name] = failed.pop(name)
-    return Division(passed, failed, unsure)
+    # Without an answer, the client has timed only its own queue.
+    for name in summary._unanswered:
+        failed.pop(name, None)
+        unsure[name] = Reason(terms.NO_ANSWER)
+    return Division([name for name in passed if name not in summary._unanswered], failed, unsure)
 
 
 def _read_decision(judged: Judged, names: list[str]) -> Division:
@@ -190,7 +195,7 @@ def judged_p99_us(summary: Summary, judged: Judged, costs: Costs, rate: float) -
 
     That is 0 if no sustained load has completed a message.
     """
-    if rate_trials.breakage(summary, costs.variant, rate):
+    if rate_trials.breakage(summary, costs.variant, rate) or costs.variant in summary._unanswered:
         return math.inf
     if _exceeds_rejection_limit(judged.evidence, costs):
         return math.inf

@@ -111,6 +111,8 @@ def notes(summary: Summary, decision: Decision) -> list[str]:
     return [
         *damage_notes(summary),
         *_crash_notes(summary.manifest),
+        *lost_call_notes(summary),
+        *_unanswered_notes(summary),
         *follower_notes.notes(summary),
         *_event_loop_notes(summary.manifest),
         *_machine_notes(summary.manifest),
@@ -246,7 +248,22 @@ def _crash_notes(manifest: Record) -> Iterator[str]:
         opening = f"{len(crashes)} crashes, the first" if len(crashes) > 1 else "A crash:"
         yield f"{opening} {crash_log.describe_crash(crashes[0])}."
     if manifest.get("has_raised"):
-        yield f"Your code raised an exception {crash_log.when_raised(manifest)}."
+        yield f"{words.capitalised(crash_log.describe_failure(manifest))}."
+
+
+def lost_call_notes(summary: Summary) -> Iterator[str]:
+    """Count the calls of the user's client that never returned, with those outside the windows."""
+    if lost := crash_log.lost_calls(summary.manifest):
+        counts = [f"{calls:,} with {words.way(variant)}" for variant, calls in lost.items()]
+        yield f"Lost messages, whose calls never returned: {words.listed(counts)}."
+
+
+def _unanswered_notes(summary: Summary) -> Iterator[str]:
+    if names := [words.way(name) for name in summary._unanswered]:
+        yield (
+            f"No call to {words.listed(names)} was answered or acknowledged, so the figures time "
+            "only your client's queue, and its messages may have been dropped."
+        )
 
 
 def _event_loop_notes(manifest: Record) -> Iterator[str]:

@@ -53,8 +53,8 @@ def losses(summary: Summary, watched: Sequence[Scene]) -> list[str]:
 
 def no_loss(summary: Summary, watched: Sequence[Scene]) -> str:
     """Say that nothing was lost; empty if something was, or nothing was measured."""
-    has_broken = summary.manifest.get("crashes") or summary.manifest.get("has_raised")
-    if has_broken or not watched or losses(summary, watched):
+    has_broken = any(map(summary.manifest.get, ("crashes", "has_raised", "lost_calls")))
+    if has_broken or summary._unanswered or not watched or losses(summary, watched):
         return ""
     clause = f"No {main_sweep(summary).singular_noun} failed"
     for scene in _all_scenes(summary):
