@@ -19,7 +19,7 @@ from typing import Annotated
 
 import typer
 
-from ztransport import _lazy
+from ztransport import _lazy_types
 from ztransport._checks import edge_extra
 from ztransport._errors import ConfigurationError
 from ztransport._formats import files, updates
@@ -100,7 +100,7 @@ def _check_line(place: str, name: str, hashed: str) -> None:
         )
 
 
-def hasher() -> _lazy.PasswordHasher:
+def hasher() -> _lazy_types.PasswordHasher:
     """Return an argon2id hasher with the costs of RFC 9106's second recommendation."""
     with edge_extra("argon2-cffi"):
         import argon2
