@@ -1,6 +1,5 @@
 """The public types. Each loads when it is first named, since measured processes need none."""
 
-import importlib
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -12,16 +11,16 @@ if TYPE_CHECKING:
     from ztransport_bench.verdict.capacity_rules import Capacity as Capacity
     from ztransport_bench.verdict.judged import Decision as Decision
 else:
-    _MODULES = {
-        "Answer": "report.answer",
-        "Capacity": "verdict.capacity_rules",
-        "Decision": "verdict.judged",
-        "Figure": "report.charts.plots",
-        "Reason": "stats.terms",
-        "Runs": "columns",
+    _HOMES = {
+        "Answer": "ztransport_bench.report.answer",
+        "Capacity": "ztransport_bench.verdict.capacity_rules",
+        "Decision": "ztransport_bench.verdict.judged",
+        "Figure": "ztransport_bench.report.charts.plots",
+        "Reason": "ztransport_bench.stats.terms",
+        "Runs": "ztransport_bench.columns",
     }
 
     def __getattr__(name):
-        if name not in _MODULES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(importlib.import_module(f"ztransport_bench.{_MODULES[name]}"), name)
+        from ztransport._lazy import load  # The processes of baselines must not load ztransport.
+
+        return load(globals(), _HOMES, name)

@@ -1,5 +1,5 @@
 """Marks the classes that the package exports."""
 
-from ztransport import _types
+from ztransport import _public
 
-public = _types.public("ztransport_bench")
+public = _public.public("ztransport_bench")

@@ -12,7 +12,7 @@ from sphinx.util.docutils import SphinxDirective
 from sphinx.util.typing import stringify_annotation
 
 import ztransport
-from ztransport import _errors, _types
+from ztransport import _errors, _public
 
 
 def _abbreviated(signature: str) -> str:
@@ -88,9 +88,9 @@ def setup(app: Sphinx) -> None:
     for kind in vars(_errors).values():
         if isinstance(kind, type) and issubclass(kind, ztransport.Error):
             kind.__module__ = _errors.__name__
-    for thing, module in _types.DEFINED_IN.items():
+    for thing, module in _public.DEFINED_IN.items():
         thing.__module__ = module
-    _types.public = lambda _: lambda thing: thing  # for the modules that load later
+    _public.public = lambda _: lambda thing: thing  # for the modules that load later
     app.connect("autodoc-process-signature", _abbreviate_signature)
     app.connect("autodoc-process-docstring", _convert_sections)
     app.connect("autodoc-process-docstring", _quote_code)

@@ -1,7 +1,9 @@
 """Types for annotations, whose modules load only when ``typing.get_type_hints`` resolves them."""
 
-import importlib
+from functools import partial
 from typing import TYPE_CHECKING
+
+from ztransport._lazy import load
 
 if TYPE_CHECKING:
     from argon2 import PasswordHasher as PasswordHasher
@@ -12,7 +14,7 @@ if TYPE_CHECKING:
     from ztransport.grpc._services import Services as Services
     from ztransport.grpc._sync_server import SyncServer as SyncServer
 else:
-    _MODULES = {
+    _HOMES = {
         "PasswordHasher": "argon2",
         "Compression": "grpc",
         "GenericRpcHandler": "grpc",
@@ -20,8 +22,4 @@ else:
         "Services": "ztransport.grpc._services",
         "SyncServer": "ztransport.grpc._sync_server",
     }
-
-    def __getattr__(name):
-        if name not in _MODULES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(importlib.import_module(_MODULES[name]), name)
+    __getattr__ = partial(load, globals(), _HOMES)

@@ -16,7 +16,7 @@ from typing import Any, Final, Literal, Self, TypeAlias, get_args
 from ztransport._checks import as_names, check_flag
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import check_path, read_secret
-from ztransport._types import public
+from ztransport._public import public
 from ztransport._ztransport import Material
 from ztransport.config import Accept, Dial, check_choice, check_several
 

@@ -1,9 +1,8 @@
-"""What introspection sees: the types that a call carries, and the modules of public names."""
+"""The types of what a call carries: its payload and its metadata."""
 
-import inspect
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, ForwardRef, Protocol, TypeAlias, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from ztransport._buffers import is_buffer
 
@@ -45,32 +44,3 @@ Programs import `Buffer` under this name, because they pass payloads to function
 
 Metadata: TypeAlias = Mapping[str, bytes] | Sequence[tuple[str, bytes]]
 """A call's metadata: a mapping or, for gRPC servers only, pairs in which a name may repeat."""
-
-_Thing = TypeVar("_Thing")
-
-DEFINED_IN: Final[dict[Any, str]] = {}
-"""The private module of each `public` class and function, where the docs find its source."""
-
-
-def public(module: str) -> Callable[[_Thing], _Thing]:
-    """Make a class or function report ``module``, so that reprs and pickles name no file."""
-
-    def rename(thing: Any) -> Any:
-        DEFINED_IN[thing] = thing.__module__
-        if isinstance(thing, type):
-            _bind_annotations(thing)
-        thing.__module__ = module
-        return thing
-
-    return rename
-
-
-def _bind_annotations(cls: type) -> None:
-    """Tie annotations to the class's file. Strings are resolved in whatever ``__module__`` is."""
-    annotations, fields = inspect.get_annotations(cls), getattr(cls, "__dataclass_fields__", {})
-    for name, hint in annotations.items():
-        if isinstance(text := getattr(hint, "__forward_arg__", hint), str):
-            annotations[name] = ForwardRef(text, module=cls.__module__, is_class=True)
-            if name in fields:
-                fields[name].type = annotations[name]
-    cls.__annotations__ = annotations

@@ -16,8 +16,8 @@ from typing import Any, Final, Literal
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import check_path
 from ztransport._formats.spring import Properties, variable
+from ztransport._public import public
 from ztransport._security import TLSConfig
-from ztransport._types import public
 from ztransport.config import CLUSTER_RANGES, ClusterSettings
 
 Role = Literal["broker", "gateway"]

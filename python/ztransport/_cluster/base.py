@@ -21,7 +21,7 @@ from ztransport._cluster.views import ClusterStatistics, Member, MemberEvent, Ro
 from ztransport._core.node import Node
 from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
-from ztransport._types import public
+from ztransport._public import public
 from ztransport._ztransport import Notifier
 
 LEAVE_TIMEOUT_SECONDS: Final = 5.0

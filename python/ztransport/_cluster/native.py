@@ -18,7 +18,7 @@ from ztransport._core.node import Node
 from ztransport._core.shutdown import wait_drain_over
 from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
-from ztransport._types import public
+from ztransport._public import public
 from ztransport._ztransport import Membership
 from ztransport.config import (
     DAY_MS,

@@ -15,7 +15,8 @@ from ztransport._buffers import CONTAINERS, listed
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
-from ztransport._types import Metadata, Payload, public
+from ztransport._public import public
+from ztransport._types import Metadata, Payload
 from ztransport._ztransport import PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 

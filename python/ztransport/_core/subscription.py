@@ -7,7 +7,7 @@ from types import NoneType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from ztransport._core.readers import Reader, Readers, ReadingLoop
-from ztransport._types import public
+from ztransport._public import public
 from ztransport._ztransport import Inbox, Message
 
 if TYPE_CHECKING:

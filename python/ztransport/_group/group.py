@@ -28,7 +28,8 @@ from ztransport._group.rerouting import reroute
 from ztransport._group.sending import send_to_one, send_to_rest
 from ztransport._group.sources import first_dials, source_of
 from ztransport._group.statistics import GroupPeerStatistics
-from ztransport._types import Metadata, Payload, public
+from ztransport._public import public
+from ztransport._types import Metadata, Payload
 from ztransport._ztransport import Tally, Waiter
 from ztransport.config import (
     DRAIN_TIMEOUT_SECONDS,

@@ -8,7 +8,7 @@ from typing import Final, Literal, TypeAlias
 
 import ztransport as zt
 from ztransport._errors import Rejected
-from ztransport._types import public
+from ztransport._public import public
 
 CallerKind = Literal["client", "user", "anonymous"]
 """Whether the caller is a program, a person, or unknown."""

@@ -14,8 +14,8 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import trio
 
 from ztransport._errors import ConfigurationError, Rejected, error_reply
+from ztransport._public import public
 from ztransport._security import Identity
-from ztransport._types import public
 from ztransport.edge._calls import Caller
 from ztransport.grpc import Status
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ztransport._errors import ConfigurationError
+from ztransport._public import public
 from ztransport._security import TLSConfig
-from ztransport._types import public
 
 
 @dataclass(frozen=True, kw_only=True)

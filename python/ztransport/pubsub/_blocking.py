@@ -21,7 +21,7 @@ from typing import Final, Self
 
 import ztransport as zt
 from ztransport._broker.wire import DROPPED, MISROUTED
-from ztransport._types import public
+from ztransport._public import public
 from ztransport.pubsub._deliveries import (
     Delivery,
     Outstanding,

@@ -13,7 +13,7 @@ from zlib import crc32
 import ztransport as zt
 from ztransport import Peer
 from ztransport._broker import refusals
-from ztransport._types import public
+from ztransport._public import public
 from ztransport.pubsub._lanes.calls import UNTRACED_REQUEST, Publish, cancel, through_peer
 from ztransport.pubsub._lanes.queues import Lanes
 from ztransport.pubsub._merge import Merge, open_merge

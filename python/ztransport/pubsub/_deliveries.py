@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 import ztransport as zt
-from ztransport._types import public
+from ztransport._public import public
 
 _logger = logging.getLogger("ztransport.pubsub")
 

@@ -15,7 +15,8 @@ from ztransport._group.calls import frozen
 from ztransport._group.group import FOR_OPENING, check_node, key_bytes
 from ztransport._group.sending import send_to_rest
 from ztransport._group.statistics import GroupPeerStatistics
-from ztransport._types import Metadata, Payload, public
+from ztransport._public import public
+from ztransport._types import Metadata, Payload
 from ztransport._ztransport import Tally
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, GroupProtocol, check_seconds
 from ztransport.sync._cluster import Cluster

@@ -8,7 +8,7 @@ from typing import Any, Generic, Self, TypeVar
 
 import ztransport as awaited
 from ztransport._core.readers import Reader, ReadingLoop
-from ztransport._types import public
+from ztransport._public import public
 from ztransport.sync._callers import has_ended
 from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._peer import Message

@@ -23,7 +23,7 @@ from ztransport._broker import refusals, wire
 from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_unseen
 from ztransport._broker.wire import Block
 from ztransport._errors import error_reply
-from ztransport._types import public
+from ztransport._public import public
 from ztransport.topics import _declarations, _memory
 from ztransport.topics._budget import Budget
 from ztransport.topics._history import History

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from ztransport._broker.wire import Block
-from ztransport._types import public
+from ztransport._public import public
 
 
 @public("ztransport.topics")

@@ -21,7 +21,8 @@ from ztransport._core.peer import InSpan, Peer
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
 from ztransport._group.group import Group
-from ztransport._types import Metadata, Payload, public
+from ztransport._public import public
+from ztransport._types import Metadata, Payload
 from ztransport._ztransport import InThread, Message
 from ztransport.pubsub._lanes.calls import Publish
 from ztransport.pubsub._lanes.groups import GroupPublish

@@ -25,7 +25,7 @@ import ztransport as zt
 from ztransport._checks import check_flag
 from ztransport._errors import error_reply
 from ztransport._formats.files import check_path
-from ztransport._types import public
+from ztransport._public import public
 from ztransport.edge import zeebe
 from ztransport.edge._access import origins
 from ztransport.edge._access.grants import RESOURCE_LENGTH_MAX, Table

@@ -37,8 +37,9 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._cluster.base import Cluster
 from ztransport._errors import error_reply
+from ztransport._public import public
 from ztransport._security import TLSConfig, for_both_sides
-from ztransport._types import Metadata, public
+from ztransport._types import Metadata
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.edge import zeebe
 from ztransport.edge._brokers.jobs import Jobs

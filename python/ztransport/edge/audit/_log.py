@@ -20,7 +20,7 @@ from ztransport import serving
 from ztransport._errors import ConfigurationError, Error, error_reply
 from ztransport._formats.files import check_path
 from ztransport._formats.updates import warn_if_readable
-from ztransport._types import public
+from ztransport._public import public
 from ztransport._ztransport import audit_fields, audit_line
 from ztransport.config import check_choice, check_range
 from ztransport.edge._calls import Call, Event, Proceed, PublicCaller

@@ -24,8 +24,8 @@ import trio
 
 import ztransport as zt
 from ztransport._errors import Rejected, error_reply
+from ztransport._public import public
 from ztransport._security import Identity
-from ztransport._types import public
 from ztransport.config import check_several
 from ztransport.edge import _watched
 from ztransport.edge._calls import ANONYMOUS, Call, Caller, Proceed, Proof, PublicCaller, Source

@@ -15,8 +15,8 @@ from cryptography import x509
 
 from ztransport._checks import as_names
 from ztransport._errors import ConfigurationError, Rejected, error_reply
+from ztransport._public import public
 from ztransport._security import Identity
-from ztransport._types import public
 from ztransport.config import check_choice, check_several
 from ztransport.edge._calls import Call, Caller, Proof
 from ztransport.edge._credentials import ClientCertificate, Proven, thumbprint_of
