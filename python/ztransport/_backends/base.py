@@ -89,8 +89,11 @@ class Driver(Protocol):
     def Cancelled(self) -> type[BaseException]:  # noqa: N802
         """The exception that a cancelled task gets."""
 
+    def current_task(self) -> object:
+        """Return the task that is running."""
+
     def task_getter(self) -> Callable[[], object]:
-        """Return a function that returns the current task of the running loop."""
+        """Return a faster `current_task`, which works only for the running loop."""
 
     def has_ended(self, task: Any, /) -> bool:
         """Whether a task has returned or raised."""
@@ -112,12 +115,6 @@ class Driver(Protocol):
 
     def now(self) -> float:
         """Return the loop's time in seconds."""
-
-    def current_task(self) -> object:
-        """Return the task that is running."""
-
-    def has_ended(self, task: Any, /) -> bool:
-        """Whether a task has returned or raised."""
 
     async def sleep(self, seconds: float, /) -> None:
         """Suspend the current task for ``seconds``."""

@@ -1,8 +1,8 @@
 """Tracks the tasks and threads that read a node's subscriptions, so that a drain waits for them.
 
-A reader is at work from taking a message until it asks for the next. A ``for`` loop shows its end by
-dropping its iterator. A *bare* read, with ``anext`` or ``next``, does not show whether another will
-follow. So its caller counts as a reader until it ends, or has not read for a long time.
+A reader is working from when it takes a message until it requests the next. A ``for`` loop shows
+its end by dropping its iterator. A *bare* read, with ``anext`` or ``next``, does not show whether
+another will follow. So its caller counts as a reader until it ends, or has long stopped reading.
 """
 
 from __future__ import annotations
