@@ -228,7 +228,6 @@ async def test_invalid_arguments_and_a_closed_peer_are_raised_and_not_retried():
         for kind, topic, options in (
             (zt.Rejected, "", {}),
             (zt.Rejected, "jobs", {"partition": 1}),
-            (zt.ConfigurationError, "jobs", {"key": "k"}),
             (zt.ConfigurationError, "jobs", {"position": b"3"}),
         ):
             with pytest.raises(kind):

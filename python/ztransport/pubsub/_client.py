@@ -173,7 +173,6 @@ async def subscribe(
     name: str | None = None,
     durable: bool = True,
     hold: bool = False,
-    key: bytes | str | None = None,
     partition: int | Literal["all"] | None = None,
     position: bytes | None = None,
     on_gap: Callable[[int | None], object] | None = None,
@@ -199,7 +198,6 @@ async def subscribe(
             Such a subscriber needs neither a name nor acknowledgements. Default: `True`.
         hold: With `True`, any number of messages may be unacknowledged, also in several tasks.
             Default: `False`, so each message or batch must be acknowledged before the next read.
-        key: Is refused, because the broker stores no keys to filter by. Default: none.
         partition: Selects one partition by its number. By default, and with ``"all"``, it reads
             every partition, each in its own order. The block then begins without those whose
             brokers are unreachable.
@@ -219,9 +217,9 @@ async def subscribe(
         LimitExceeded: The broker has too many topics, or the connection too many streams.
         Closed: ``peer`` is closed.
         NotSupported: The server is no broker or gateway.
-        ConfigurationError: Another block of this node reads the topic under this name, ``key`` is
-            given, ``position`` is not a position of this kind of subscription, or ``peer`` is
-            blocking. Reading raises it while the last message is unacknowledged, unless ``hold``.
+        ConfigurationError: Another block of this node reads the topic under this name, ``position``
+            is not a position of this kind of subscription, or ``peer`` is blocking. Without
+            ``hold``, a read raises it while the last message is unacknowledged.
 
     Example::
 
@@ -230,11 +228,6 @@ async def subscribe(
                 print(order.offset, order.payload)
                 orders.acknowledge()
     """
-    if key is not None:
-        raise zt.ConfigurationError(
-            "a subscription cannot select a key, because a partition has the messages of many: give"
-            " each key a topic, or pass the partition's number"
-        )
     _refuse_blocking(peer)
     async with open_subscription(
         peer, topic, name, durable=durable, partition=partition, position=position, on_gap=on_gap
