@@ -45,6 +45,7 @@ def test_the_texts_that_rust_writes_have_their_kinds(file, error, expected):
     ("cls", "text", "expected"),
     [
         (zt.Overloaded, "the queue is full: publish again later", Kind.QUEUE_FULL),
+        (zt.Overloaded, "the broker did not accept the stream in time", Kind.BROKER_SILENT),
         (zt.ShuttingDown, "the gateway is stopping: use another", Kind.GATEWAY_STOPPING),
         (zt.NoHandler, "zt/publish/4/2/1 is not open", Kind.LANE_NOT_OPEN),
     ],

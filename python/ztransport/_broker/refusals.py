@@ -25,11 +25,8 @@ TOO_MANY_STREAMS: Final = "streams_max"
 rust/proto/src/connection/stream.rs names the limit.
 """
 
-TOO_MANY_RELAYS: Final = " streams: relays_max"
-"""Ends the `Overloaded` of a gateway that forwards no further stream."""
-
-TOO_MANY_SUBSCRIBERS: Final = "the partition has "
-"""Begins the `Overloaded` of a partition that takes no further subscriber."""
+BROKER_SILENT: Final = "the broker did not accept the stream in time"
+"""A gateway's only `Overloaded` for a stream that reports an outage, and not a limit."""
 
 GATEWAY_STOPPING: Final = "the gateway is stopping: use another"
 """The `ShuttingDown` with which a gateway ends its streams, on both sides."""
@@ -52,8 +49,7 @@ class Kind(Enum):
     QUEUE_FULL = auto()
     ENGINE_QUEUE_FULL = auto()
     TOO_MANY_STREAMS = auto()
-    TOO_MANY_RELAYS = auto()
-    TOO_MANY_SUBSCRIBERS = auto()
+    BROKER_SILENT = auto()
     GATEWAY_STOPPING = auto()
     UNREACHABLE = auto()
     LANE_CLOSED = auto()
@@ -64,8 +60,7 @@ _CONTAINED: Final = (
     (Overloaded, QUEUE_FULL, Kind.QUEUE_FULL),
     (Overloaded, ENGINE_QUEUE_FULL, Kind.ENGINE_QUEUE_FULL),
     (LimitExceeded, TOO_MANY_STREAMS, Kind.TOO_MANY_STREAMS),
-    (Overloaded, TOO_MANY_RELAYS, Kind.TOO_MANY_RELAYS),
-    (Overloaded, TOO_MANY_SUBSCRIBERS, Kind.TOO_MANY_SUBSCRIBERS),
+    (Overloaded, BROKER_SILENT, Kind.BROKER_SILENT),
     (ShuttingDown, GATEWAY_STOPPING, Kind.GATEWAY_STOPPING),
     (NoHandler, LANE_NOT_OPEN, Kind.LANE_NOT_OPEN),
 )

@@ -300,7 +300,7 @@ class _Upstream:
             if stream.subject == "subscribe":
                 await self._departures.wait()
             return await self.peer.open_stream(stream.subject, stream.payload, metadata=metadata)
-        raise zt.Overloaded("the broker did not accept the stream in time").passed_on()
+        raise zt.Overloaded(refusals.BROKER_SILENT).passed_on()
 
     async def keep(self, node: zt.Node, client: zt.Peer) -> None:
         """Connect to the broker, and wait until the connection is no longer needed.

@@ -259,8 +259,7 @@ async def open_subscription(
 
 
 def _refuse_blocking(peer: object) -> None:
-    # The test is by name, because importing the blocking API would slow down every program.
-    if any(kind.__module__.startswith("ztransport.sync") for kind in type(peer).__mro__):
+    if getattr(peer, "_is_blocking", False) is True:  # A mock has every attribute.
         raise zt.ConfigurationError("this peer is blocking: use ztransport.pubsub.sync with it")
 
 

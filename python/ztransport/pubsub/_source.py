@@ -26,14 +26,6 @@ TEMPORARY: Final = (ConnectionError, zt.ShuttingDown, zt.Overloaded)
 INTERRUPTED: Final = (*TEMPORARY, zt.DeadlineExceeded, zt.ProtocolError)
 """The errors after which a subscriber subscribes again."""
 
-_LIMITS: Final = (
-    refusals.Kind.TOO_MANY_STREAMS,
-    refusals.Kind.TOO_MANY_RELAYS,
-    refusals.Kind.TOO_MANY_SUBSCRIBERS,
-    refusals.Kind.QUEUE_FULL,
-)
-"""The refusals of a subscription for which a connection, a gateway or a broker has no capacity."""
-
 PAUSE_SECONDS_MIN: Final = 0.02
 
 _PROMPT_SECONDS: Final = 0.4
@@ -58,6 +50,13 @@ def may_be_from_broker(error: zt.Error) -> bool:
     if isinstance(error, zt.Overloaded):
         return refusals.kind(error) is refusals.Kind.QUEUE_FULL
     return isinstance(error, zt.ConnectionLost | zt.ShuttingDown | zt.DeadlineExceeded)
+
+
+def _is_at_capacity(error: zt.Error) -> bool:
+    """Whether a connection, a gateway or a broker has no capacity for a further stream."""
+    if isinstance(error, zt.Overloaded):
+        return refusals.kind(error) is not refusals.Kind.BROKER_SILENT
+    return refusals.kind(error) is refusals.Kind.TOO_MANY_STREAMS
 
 
 def token_of(server: Server) -> bytes:
@@ -345,7 +344,7 @@ class Source:
 
     def _may_retry(self, error: zt.Error, metadata: Mapping[str, bytes]) -> bool:
         """Whether a refusal will probably pass, so that the program need not know of it."""
-        if refusals.kind(error) not in _LIMITS:
+        if not _is_at_capacity(error):
             return isinstance(error, INTERRUPTED)
         # A partition that was never read has no place, so waiting would lose its messages in
         # silence. After a failover, the streams fit again once the other gateway has returned.

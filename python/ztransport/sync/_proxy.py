@@ -28,6 +28,9 @@ class Handle(Generic[Inner]):
 
     __slots__ = ("__weakref__", "_inner", "_loop")
 
+    _is_blocking = True
+    """Lets async functions refuse a proxy without importing this package."""
+
     def __init__(self, inner: Inner, loop: BackgroundLoop) -> None:
         self._inner = inner
         self._loop = loop
