@@ -48,7 +48,7 @@ class Peer(PeerHandle):
     """A weak reference to the node that has dialled this peer. It is not set on an inbound peer."""
 
     _lanes: Any
-    """A publisher's lanes to this peer, or the id of a connection that has none."""
+    """A publisher's lanes to this peer. The first publish sets it."""
 
     _open_lanes: dict[str, dict[Peer, int | None]]
     """At a gateway, this client's open lanes, with the broker connection that each has used."""

@@ -8,18 +8,17 @@ from contextlib import asynccontextmanager, closing
 from functools import cache
 from time import monotonic
 from typing import Final, Literal
-from zlib import crc32
 
 import ztransport as zt
 from ztransport import Peer
 from ztransport._broker import refusals
 from ztransport._public import public
 from ztransport.pubsub._lanes.calls import UNTRACED_REQUEST, Publish, cancel, through_peer
-from ztransport.pubsub._lanes.queues import Lanes
 from ztransport.pubsub._merge import Merge, open_merge
 from ztransport.pubsub._names import choose_name, claim
 from ztransport.pubsub._reader import OnGap
 from ztransport.pubsub._retries import RetryBudget, join_budget
+from ztransport.pubsub._routes import lane_number, route
 from ztransport.pubsub._source import (
     PAUSE_SECONDS_MIN,
     TEMPORARY,
@@ -77,19 +76,17 @@ async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
         offset = await pubsub.publish(broker, "orders", b"tea", key="customer-12")
     """
     is_routed = key is not None or partition is not None
-    metadata = _route(key, partition) if is_routed else {}
+    metadata = route(key, partition) if is_routed else {}
     # rust/proto/src/connection/request.rs reads this key, to keep a topic's messages in order.
     metadata["topic"] = topic.encode() if type(topic) is str else encoded(topic)
     began, call = monotonic(), None
-    if type(peer) is not Peer and type(peer) is zt.Group:
-        peer._expect_upstream_errors(may_be_from_broker)
-        call = _through_group()(peer, _number(metadata) if is_routed else 0, timeout)
-    elif type(peer) is not Peer or (request := Peer.request) is not Publish.request:
-        _refuse_blocking(peer)  # A subclass or a wrapper may override `request`: it gets no lanes.
-    elif type(lanes := getattr(peer, "_lanes", "")) is Lanes:
-        number = _number(metadata) if is_routed else 0
-        if request is not UNTRACED_REQUEST or (ticket := lanes.follow(number, timeout)) is None:
-            call = Publish(peer, lanes, number, timeout)
+    # A subclass, a wrapper or tracing may have replaced `request`, which the fast path would skip.
+    is_standard = type(peer) is Peer and Peer.request is UNTRACED_REQUEST
+    lanes = getattr(peer, "_lanes", None) if is_standard else None
+    if lanes is None or lanes.bypassed_on != peer._connection_id:
+        number = lane_number(metadata) if is_routed else 0
+        if lanes is None or (ticket := lanes.follow(number, timeout)) is None:
+            call = _call_on_lane(peer, number, timeout)
         else:
             # The usual case of `Publish.attempt`. Even a bare coroutine would cost a tenth more.
             waiter = None
@@ -105,16 +102,14 @@ async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
                 raise
             finally:
                 ticket.stop()
-    elif lanes != peer._connection_id:
-        call = through_peer(peer, _number(metadata), timeout)
-    left, pause, deadline, budget = timeout, PAUSE_SECONDS_MIN, None, None
+    seconds_left, pause, deadline, budget = timeout, PAUSE_SECONDS_MIN, None, None
     try:
         while True:
             try:
                 reply = await (
-                    peer.request("publish", payload, metadata=metadata, timeout=left)
+                    peer.request("publish", payload, metadata=metadata, timeout=seconds_left)
                     if call is None
-                    else call.attempt(payload, metadata, left)
+                    else call.attempt(payload, metadata, seconds_left)
                 )
                 if budget is not None:
                     budget.note_success()
@@ -129,10 +124,21 @@ async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
                 budget = (budget or join_budget(peer, metadata)) if is_full else None
                 if not (pause := await _back_off(call or peer, pause, deadline, budget)):
                     raise
-            left = None if timeout is None else max(0.0, deadline - now())
+            seconds_left = None if timeout is None else max(0.0, deadline - now())
     finally:
         if call is not None and call.is_held:
             call.release()
+
+
+def _call_on_lane(server: Server, number: int, timeout: float | None) -> Publish | None:
+    """Return a call that keeps its order on a lane, or `None` if it must be a plain request."""
+    if type(server) is Peer:
+        return through_peer(server, number, timeout)
+    if type(server) is zt.Group:
+        server._expect_upstream_errors(may_be_from_broker)
+        return _through_group()(server, number, timeout)
+    _refuse_blocking(server)
+    return None  # A subclass or a wrapper may override `request`, which a lane would skip.
 
 
 async def _back_off(
@@ -155,13 +161,6 @@ def _through_group() -> Callable[[zt.Group, int, float | None], Publish | None]:
     from ztransport.pubsub._lanes.groups import through_group
 
     return through_group
-
-
-def _number(route: dict[str, bytes]) -> int:
-    """Return the number that selects a lane. The server rejects an invalid partition on any."""
-    if "partition" in route:
-        return int(route["partition"][:9]) if route["partition"].isdigit() else 0
-    return crc32(route["key"]) if "key" in route else 0
 
 
 @public("ztransport.pubsub")
@@ -261,11 +260,3 @@ async def open_subscription(
 def _refuse_blocking(peer: object) -> None:
     if getattr(peer, "_is_blocking", False) is True:  # A mock has every attribute.
         raise zt.ConfigurationError("this peer is blocking: use ztransport.pubsub.sync with it")
-
-
-def _route(key: bytes | str | None, partition: int | None) -> dict[str, bytes]:
-    if key is None:
-        return {} if partition is None else {"partition": str(partition).encode()}
-    if partition is not None:
-        raise zt.ConfigurationError("give key or partition, not both")
-    return {"key": key.encode() if type(key) is str else encoded(key)}

@@ -17,7 +17,7 @@ from ztransport._core.sending import before_failing
 from ztransport._group.errors import detached
 from ztransport._ztransport import Notifier, Waiter
 from ztransport.config import check_seconds
-from ztransport.pubsub._lanes.queues import Lanes, Ticket, serials
+from ztransport.pubsub._lanes.queues import NO_CONNECTION, Lanes, Ticket, serials
 
 if TYPE_CHECKING:
     from ztransport._core.node import Node
@@ -264,7 +264,7 @@ class Publish(Ticket):
     def _bypass_if_plain(self, subject: str) -> None:
         """Let further calls on this connection go straight to the engine, once none is held."""
         if subject == lane_wire.PLAIN and not self.lane.held and self._server._lanes is self._lanes:
-            self._server._lanes = self._server._connection_id
+            self._server._lanes = Lanes(bypassed_on=self._server._connection_id)
 
     def _own_node(self) -> Node | None:
         node: Node | None = getattr(self._server, "_dialler", lambda: None)()
@@ -298,11 +298,16 @@ def can_wait(timeout: object) -> bool:
 
 
 def through_peer(peer: Peer, number: int, timeout: float | None) -> Publish | None:
-    """Return a call on new lanes, or `None` if the peer must do without."""
-    # After a reconnect, a lane must not overtake the calls that have bypassed it.
-    if peer.protocol != "zt/1" or (hasattr(peer, "_lanes") and peer._running_requests):
+    """Return a call on the peer's lanes, or `None` if it must be a plain request."""
+    if Peer.request is not Publish.request:
         return None
-    if not can_wait(timeout):
+    lanes = getattr(peer, "_lanes", None)
+    if lanes is not None and lanes.bypassed_on == NO_CONNECTION:
+        return Publish(peer, lanes, number, timeout)
+    # After a reconnect, a lane must not overtake the calls that have bypassed it.
+    if lanes is not None and (lanes.bypassed_on == peer._connection_id or peer._running_requests):
+        return None
+    if peer.protocol != "zt/1" or not can_wait(timeout):
         return None
     peer._lanes = Lanes()
     return Publish(peer, peer._lanes, number, timeout)

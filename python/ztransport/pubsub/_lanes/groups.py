@@ -116,8 +116,8 @@ class GroupPublish(Publish):
                         lane.paths.hanging.discard(replica)
                     if lane.held and (first := lane.held[0].notifier):
                         first.notify()  # It may wait for the end of a silence.
-                    if replica.failures:
-                        verdicts.report(pool, replica, None)
+                    if replica.failures or replica.suspicion:
+                        verdicts.report(pool, replica, None, lane_wire.PLAIN)
                     return reply
                 finally:
                     replica.running -= 1

@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
 serials: Final = itertools.count()
 
+NO_CONNECTION: Final = -1
+"""A value that differs from the id of every connection, and from the `None` of an outage."""
+
 _SERIAL: Final = attrgetter("serial")
 
 _BATCH_MAX: Final = 1_024
@@ -183,7 +186,9 @@ class Lane:
 class Lanes:
     """The lanes to one peer or group. There is one until a gateway reports its layout."""
 
-    def __init__(self) -> None:
+    def __init__(self, bypassed_on: int | None = NO_CONNECTION) -> None:
+        self.bypassed_on = bypassed_on
+        """The id of a connection whose server has no lanes. Its calls are plain requests."""
         self.partitions = self.brokers = 1
         self.by_broker: defaultdict[int, Lane] = defaultdict(Lane)
         self.timeout_max = 0.0
