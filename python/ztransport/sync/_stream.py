@@ -1,34 +1,41 @@
 """Streams of the blocking API.
 
-A call that may end at once is tried once in the calling thread, by a native method: no Python code
-may run under the engine's lock. All else is left to the background loop.
+The calling thread makes the calls that end at once, and waits for messages and acknowledgements. It
+uses only native methods, because no Python code may run under the loop's lock.
+
+The background loop does the rest. That includes each wait for credit, which holds a place in the
+queue of senders: a signal handler's send would wait forever behind the thread that it interrupts.
 """
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Final, Self, TypeVar, overload
 
 import ztransport as awaited
 from ztransport._buffers import listed
 from ztransport._core import parts as _parts
 from ztransport._core.parts import PARTS_BYTES_MAX, Unit
-from ztransport._errors import DeadlineExceeded, Error, LimitExceeded, WouldBlock
+from ztransport._errors import Closed, DeadlineExceeded, Error, LimitExceeded, WouldBlock
 from ztransport._types import Metadata, Payload
 from ztransport._ztransport import StreamCore
 from ztransport.config import check_seconds
-from ztransport.sync._loop import BackgroundLoop, OwnTimeout
+from ztransport.sync._loop import BackgroundLoop, OwnTimeout, expired, time_left
 from ztransport.sync._loop import timeout as time_limit
 from ztransport.sync._proxy import Block
-from ztransport.sync._reading import Iterating, Reading, Source, take_in_loop
+from ztransport.sync._reading import Reading, Source, take_in_loop
 
 Pairs = Iterable[tuple[str, bytes]]
 
 Item = TypeVar("Item")
+
+_UPLOAD_WAIT_SECONDS: Final = 0.05
+"""How long the end of an upload waits in the calling thread, before the loop watches for a stall."""
 
 
 class _NotWhole(Exception):
@@ -39,6 +46,35 @@ def _split(bytes_max: int, message: bytes, _loop: BackgroundLoop) -> list[bytear
     if (parts := _parts.split(message, bytes_max)) is None:
         raise _NotWhole
     return parts
+
+
+class _Acknowledgements:
+    """A blocking iterator over a stream's growing count. Several threads may share it."""
+
+    __slots__ = ("_count", "_stream", "_wait")
+
+    def __init__(self, stream: StreamCore, wait: Callable[[int], None]) -> None:
+        self._stream = stream
+        self._wait = wait
+        self._count = 0
+
+    def __iter__(self) -> Self:
+        """Iterate over the counts."""
+        return self
+
+    def __next__(self) -> int:
+        """Return the next count. An interrupted call consumes none."""
+        # Python switches threads and runs signal handlers only at calls and loops, so none comes
+        # between the last test and the return.
+        while (count := self._stream.acknowledged_count) <= self._count:
+            try:
+                self._wait(self._count + 1)
+            except Closed:
+                if self._stream._is_broken_off or not self._stream._is_closed:
+                    raise
+                raise StopIteration from None
+        self._count = count
+        return count
 
 
 class StreamMethods(Block[awaited.Stream]):
@@ -105,12 +141,30 @@ class StreamMethods(Block[awaited.Stream]):
         return False
 
     def _leave(self, error: BaseException | None) -> None:
+        inner = self._inner
         self._outer_error = None  # Its traceback may refer to the stream.
         if self._reader == threading.get_ident():
-            self._inner._exempt_if_followed()
-        if error is not None or self._inner._is_unconfirmed_upload or not self._close_directly():
+            inner._exempt_if_followed()
+        if error is not None or not self._confirm_directly() or not self._close_directly():
             kind = None if error is None else type(error)
-            self._loop.do_close(self._inner.__aexit__, kind, error, None)
+            self._loop.do_close(inner.__aexit__, kind, error, None)
+
+    def _confirm_directly(self) -> bool:
+        """Wait briefly for a finished upload, and return whether nothing is left to confirm.
+
+        Otherwise `uploads.confirm` decides in the loop whether to wait on or to raise.
+        """
+        inner = self._inner
+        if not inner._is_unconfirmed_upload:
+            return True
+        if not inner._is_finished or inner._has_read_reply:
+            return False
+        try:
+            self._engine.wait_within(time_left(_UPLOAD_WAIT_SECONDS), inner._settled)
+        except BaseException:
+            self._loop.soon_if_running(inner._detach, asyncio.CancelledError())
+            raise
+        return not inner._is_unconfirmed_upload
 
     def _close_directly(self) -> bool:
         """Close the stream in this thread, unless a span, a group or a sink is involved."""
@@ -522,23 +576,22 @@ class StreamMethods(Block[awaited.Stream]):
             stream.send_many([b"one", b"two"])
             stream.acknowledged(stream.sent_count)
         """
-        if not 0 <= count <= self._opened.acknowledged_count:
-            if count >= self._inner.sent_count:
+        inner = self._opened
+        while not 0 <= count <= inner.acknowledged_count:
+            if count >= inner.sent_count:
                 self._reader = threading.get_ident()
-            self._loop.run(self._opened.acknowledged, count)
+            seconds = time_left()
+            if self._engine.wait_within(seconds, inner._acknowledged, count) is NotImplemented:
+                self._loop.run(inner.acknowledged, count)
+            elif seconds == 0 and count > inner.acknowledged_count:
+                raise expired()
 
     def acknowledgements(self) -> Iterator[int]:
         """Iterate over the peer's acknowledged count each time it increases.
 
         It ends when both sides have finished and every message is acknowledged.
         """
-        counts = self._opened.acknowledgements()
-
-        def put_back(count: int) -> None:
-            if counts._count == count:  # Otherwise another thread has got a later count.
-                counts._count -= 1
-
-        return Iterating(self._loop, counts.__anext__, put_back)
+        return _Acknowledgements(self._opened, self.acknowledged)
 
     def finish(self) -> None:
         """End this side's direction. The peer can keep sending."""

@@ -4,12 +4,16 @@ use std::time::Duration;
 
 use crate::{Events, Futex};
 
+const NOT_WOKEN: u32 = 0;
+const WOKEN_TO_FLUSH: u32 = 1;
+const WOKEN: u32 = 2;
+
 /// The wake-up state that the event loop and the application threads of one engine share.
 pub struct Wakeups<W, E> {
     events: E,
-    /// Whether the event that wakes the event loop is set. Tracking that here lets a burst of
-    /// wake-ups cost one system call.
-    is_loop_woken: W,
+    /// Whether the event that wakes the event loop is set, and why. Tracking that here lets a burst
+    /// of wake-ups cost one system call.
+    loop_state: W,
     has_poller: W,
 }
 
@@ -18,7 +22,7 @@ impl<W: Futex, E: Events> Wakeups<W, E> {
     pub fn new(events: E) -> Self {
         Wakeups {
             events,
-            is_loop_woken: W::default(),
+            loop_state: W::default(),
             has_poller: W::default(),
         }
     }
@@ -31,16 +35,32 @@ impl<W: Futex, E: Events> Wakeups<W, E> {
     /// Makes the event loop poll the engine. The caller must hold the lock.
     #[inline]
     pub fn wake_loop(&self) {
-        if self.is_loop_woken.load() == 0 {
-            self.is_loop_woken.store(1);
+        if self.loop_state.swap(WOKEN) == NOT_WOKEN {
             self.events.set_loop_event(true);
+        }
+    }
+
+    /// Like [`wake_loop`](Wakeups::wake_loop), if the loop only has to flush the output.
+    #[inline]
+    pub fn request_flush(&self) {
+        if self.loop_state.load() == NOT_WOKEN {
+            self.loop_state.store(WOKEN_TO_FLUSH);
+            self.events.set_loop_event(true);
+        }
+    }
+
+    /// Undoes [`request_flush`](Wakeups::request_flush), unless the loop was also woken for other
+    /// work. The caller must flush the output before it releases the lock.
+    pub fn withdraw_flush(&self) {
+        if self.loop_state.replace_if(WOKEN_TO_FLUSH, NOT_WOKEN) {
+            self.events.set_loop_event(false);
         }
     }
 
     /// Clears the wake-up when the event loop starts to poll the engine. The caller must hold the
     /// lock.
     pub fn begin_turn(&self) {
-        if self.is_loop_woken.swap(0) == 1 {
+        if self.loop_state.swap(NOT_WOKEN) != NOT_WOKEN {
             self.events.set_loop_event(false);
         }
     }

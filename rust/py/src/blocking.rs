@@ -86,8 +86,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         })
     }
 
-    /// Calls a non-blocking method of the binding. Writing its output is left to the event loop, so
-    /// that a burst of calls is batched.
+    /// Calls a non-blocking method of the binding.
     #[inline]
     pub(crate) fn call(
         self,
@@ -150,13 +149,32 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         }
     }
 
+    /// Ends the access. The event loop writes the call's output, so that a burst of calls is
+    /// batched, unless this thread will probably block next.
     #[inline]
     pub(crate) fn leave(self) -> PyResult<()> {
-        let engine = self.engine;
-        if engine.get().with(engine.py(), |core| core.is_flush_due)? {
-            self.application_threads.wake_loop();
-        }
-        Ok(())
+        self.engine.get().with(self.engine.py(), |core| {
+            if core.is_flush_due {
+                match core.thread_pacer.is_due() {
+                    true => core.flush(),
+                    false => self.application_threads.request_flush(),
+                }
+            }
+        })
+    }
+
+    /// Writes the queued output before this thread blocks, so that the event loop need not wake up.
+    fn flush_before_wait(&self) -> PyResult<()> {
+        self.engine.get().with(self.engine.py(), |core| {
+            core.thread_pacer.note_wait();
+            if core.is_flush_due {
+                // The write may let another thread run, which must not be the woken event loop.
+                if !dispatch::needs_loop(core) {
+                    self.application_threads.withdraw_flush();
+                }
+                core.flush();
+            }
+        })
     }
 
     /// Blocks until the waiter is resumed, and returns whether it was. If `deadline` passes or a
@@ -179,7 +197,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
     }
 
     fn run_until(&mut self, sleeper: &Sleeper, deadline: Option<Instant>) -> PyResult<bool> {
-        self.engine.get().flush_due(self.engine.py())?;
+        self.flush_before_wait()?;
         let mut signals_due = None;
         while !sleeper.is_resumed() {
             let now = Instant::now();

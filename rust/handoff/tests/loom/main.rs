@@ -232,6 +232,15 @@ impl Engine {
         }
     }
 
+    /// Queues output for the event loop to flush, and then flushes it after all.
+    fn send_and_flush(&self, thread: usize) {
+        for step in [Wakeups::request_flush, Wakeups::withdraw_flush] {
+            self.lock.acquire_for_application(thread, call);
+            step(&self.wakeups);
+            self.lock.release();
+        }
+    }
+
     fn leave(&self) {
         let mut left = self.threads_left.lock();
         *left -= 1;
@@ -258,6 +267,19 @@ fn the_event_loop_delivers_replies_that_a_waiting_thread_has_read_but_may_not_de
         Engine::run(&THREADS[..1], false, |engine, thread| {
             engine.request(thread, false);
             request_once(engine, thread);
+        });
+    });
+}
+
+#[test]
+fn a_withdrawn_flush_keeps_the_wake_up_for_another_threads_reply() {
+    check(2, || {
+        Engine::run(&THREADS, false, |engine, thread| {
+            match thread == THREADS[0] {
+                true => engine.request(thread, false),
+                false => engine.send_and_flush(thread),
+            }
+            engine.leave();
         });
     });
 }

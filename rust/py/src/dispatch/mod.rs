@@ -33,7 +33,7 @@ use crate::routing::routes::RESERVED_PREFIX;
 use crate::runtime::core::Engine;
 use crate::stream::table;
 
-pub(crate) use application_thread::application_thread_turn;
+pub(crate) use application_thread::{application_thread_turn, needs_loop};
 
 /// Runs one turn (the engine's part of a loop iteration): delivers all ready events and flushes the
 /// output. Returns `true` if work remains, so that the event loop must call again without waiting

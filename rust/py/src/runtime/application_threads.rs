@@ -114,6 +114,17 @@ impl ApplicationThreads {
         self.wakeups.wake_loop();
     }
 
+    /// Makes the event loop flush the output. The caller must hold the `LoopLock`.
+    #[inline]
+    pub(crate) fn request_flush(&self) {
+        self.wakeups.request_flush();
+    }
+
+    /// Lets the event loop sleep on if it was woken only for output that the caller flushes.
+    pub(crate) fn withdraw_flush(&self) {
+        self.wakeups.withdraw_flush();
+    }
+
     /// Queues a future for the event loop to complete, and wakes the loop.
     pub(crate) fn defer(&self, future: Py<PyAny>) {
         self.futures.lock().push(future);

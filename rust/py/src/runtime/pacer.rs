@@ -1,5 +1,6 @@
 //! Decides when to write a message immediately: after a pause in sending, because the task may go
-//! on to compute, and the event loop cannot flush meanwhile.
+//! on to compute, and the event loop cannot flush meanwhile; and in a blocking thread that will
+//! wait next.
 
 use std::time::{Duration, Instant};
 
@@ -39,5 +40,31 @@ impl Pacer {
     pub(crate) fn write(&mut self, engine: &mut Engine) {
         engine.flush_now();
         (self.written_at, self.messages) = (Some(Instant::now()), 0);
+    }
+}
+
+/// Predicts whether an application thread will block after its next output, as in a `send` that is
+/// followed by `acknowledged`. The thread then writes that output itself, which costs less than
+/// waking the event loop. The outputs of a burst must still share one write.
+#[derive(Default)]
+pub(crate) struct ThreadPacer {
+    /// The number of calls that have ended with unwritten output since a thread last blocked.
+    outputs: u32,
+    expects_single_output: bool,
+}
+
+impl ThreadPacer {
+    /// Counts a call that ends with unwritten output, and returns whether to write now.
+    #[inline]
+    pub(crate) fn is_due(&mut self) -> bool {
+        self.outputs = self.outputs.saturating_add(1);
+        self.outputs == 1 && self.expects_single_output
+    }
+
+    /// Records that a thread blocks.
+    pub(crate) fn note_wait(&mut self) {
+        if self.outputs > 0 {
+            self.expects_single_output = std::mem::take(&mut self.outputs) == 1;
+        }
     }
 }

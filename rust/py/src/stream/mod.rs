@@ -35,7 +35,7 @@ use crate::runtime::guarded::Guarded;
 use crate::runtime::notifier::Notifier;
 use crate::runtime::senders::Flow;
 use crate::stream::leave::Exit;
-use crate::stream::state::{Outbound, ReadableReport, StreamCore, StreamError};
+use crate::stream::state::{Outbound, ReadableReport, State, StreamCore, StreamError};
 use crate::stream::table::StreamRef;
 
 /// The most messages that are sent for one locking of the engine.
@@ -636,6 +636,19 @@ impl StreamCore {
                 })
                 .map(Some),
         }
+    }
+
+    /// Returns a waiter that completes when the peer has acknowledged all messages, or at any end of
+    /// the stream; `None` if no acknowledgement is expected. Unlike `_acknowledged`, it raises no
+    /// failure, and does not count as a check of an upload's outcome.
+    fn _settled(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
+        let is_pending = self.state.with(|state| {
+            state.acknowledged < state.sent && state.failure.is_none() && !state.peer_left
+        });
+        let enlist = |state: &mut State, token| {
+            state.acknowledgements.insert((state.sent, token));
+        };
+        is_pending.then(|| self.park(py, enlist)).transpose()
     }
 
     /// Closes the stream normally. If this side is finished, the stream stays open until the peer
