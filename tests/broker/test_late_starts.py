@@ -235,7 +235,7 @@ async def test_many_partitions_may_take_longer_to_open_but_only_while_they_are_r
 
 
 def test_late_starts_are_logged_once_a_minute(caplog, monkeypatch, clock):
-    monkeypatch.setattr("ztransport._broker.reports.time", clock)
+    monkeypatch.setattr("ztransport._broker.throttle.time", clock)
     warnings = _source.Warnings()
     for seconds, lines in ((0, 1), (59, 1), (60, 2)):
         clock.now = seconds

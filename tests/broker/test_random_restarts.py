@@ -121,7 +121,7 @@ async def play_round(choices, shop, servers, services):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_no_running_subscriber_misses_a_message_without_a_report(seed, monkeypatch):
-    monkeypatch.setattr("ztransport.broker.CREDIT_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr("ztransport.broker._server.CREDIT_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
     choices = random.Random(seed)
     async with AsyncExitStack() as stack:

@@ -44,7 +44,7 @@ from comparisons.contenders.protocol import (
 )
 from comparisons.contenders.publishing import measure_publishing
 from comparisons.windows import Phase, repeat
-from ztransport.broker import CREDIT_TIMEOUT_SECONDS, Broker
+from ztransport.broker._server import CREDIT_TIMEOUT_SECONDS, Broker
 from ztransport.topics import Topics
 from ztransport_bench.host import environment
 from ztransport_bench.host.processes import port_of

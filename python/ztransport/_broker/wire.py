@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from struct import Struct
 from typing import Final, NamedTuple
 
+OFFSET: Final = Struct("<Q")
+
 POSITION: Final = Struct("<Q8s")
 """A subscriber's next offset, and the epoch in which it counts."""
 

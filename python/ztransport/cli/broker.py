@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ztransport._errors import ConfigurationError
-from ztransport.broker import SUBSCRIBER_HOLD_SECONDS, open_broker
+from ztransport.broker._server import SUBSCRIBER_HOLD_SECONDS, open_broker
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
 from ztransport.cli._run import FAILED, leave

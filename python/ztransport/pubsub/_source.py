@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 import ztransport as zt
 from ztransport._backends import base
 from ztransport._broker import refusals, wire
-from ztransport._broker.reports import REPEAT_SECONDS, Throttle
+from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
 from ztransport._ztransport import Notifier
 
 Server: TypeAlias = "zt.Peer | zt.Group"

@@ -14,7 +14,7 @@ from io import BytesIO
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from ztransport._broker.reports import Throttle
+from ztransport._broker.throttle import Throttle
 
 MESSAGE_OVERHEAD: Final = 64
 """The bytes that a message costs beyond its payload: object header, alignment and list slot."""

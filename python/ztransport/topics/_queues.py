@@ -20,7 +20,7 @@ from trio.lowlevel import ParkingLot
 
 import ztransport as zt
 from ztransport._broker import refusals, wire
-from ztransport._broker.reports import HELD_BYTES_MAX, Reports, Throttle, report_unseen
+from ztransport._broker.throttle import Throttle
 from ztransport._broker.wire import Block
 from ztransport._errors import error_reply
 from ztransport._public import public
@@ -31,6 +31,7 @@ from ztransport.topics._holds import Holds, HoldTime
 from ztransport.topics._losses import Losses
 from ztransport.topics._memory import MESSAGE_OVERHEAD
 from ztransport.topics._places import Places
+from ztransport.topics._reports import HELD_BYTES_MAX, Reports, report_unseen
 from ztransport.topics._subscription import Subscription
 from ztransport.topics._timers import Timers
 

@@ -1,13 +1,4 @@
-"""A broker: it handles requests, queues published messages, and pushes them to subscribers.
-
-The queues are in `ztransport.topics`, and a client is in `ztransport.pubsub`. Usage::
-
-    async with open_broker("0.0.0.0:9000", cluster="c", node_id="b1", tls=tls) as broker:
-        broker.node.handle("orders.count", lambda message: b"%d" % len(orders))
-        await trio.sleep_forever()
-
-:doc:`/reference/broker` describes its subjects, and what happens under overload.
-"""
+"""The broker's server: it handles the subjects of topics, and shuts down gracefully."""
 
 from __future__ import annotations
 
@@ -16,7 +7,6 @@ import math
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
-from struct import Struct
 from typing import Final, Unpack
 from weakref import WeakValueDictionary
 
@@ -27,21 +17,17 @@ from ztransport import serving
 from ztransport._broker import lane_wire, layouts, refusals, wire
 from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
-from ztransport._broker.gaps import Acknowledge, Gap
-from ztransport._broker.leftovers import Leftovers
-from ztransport._broker.misrouting import Misrouting
 from ztransport._errors import error_reply
+from ztransport._public import public
 from ztransport._security import TLSConfig
 from ztransport._ztransport import Notifier
+from ztransport.broker._gaps import Acknowledge, Gap
+from ztransport.broker._leftovers import Leftovers
+from ztransport.broker._misrouting import Misrouting
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.topics import Partition, Subscription, Topics
 from ztransport.topics._holds import HoldTime
 from ztransport.topics._queues import MEMORY_FULL
-
-__all__ = ["OFFSET", "Broker", "main", "open_broker"]
-
-OFFSET: Final = Struct("<Q")
-"""The wire format of an offset."""
 
 CREDIT_TIMEOUT_SECONDS: Final = 5.0
 """How long a subscriber may acknowledge nothing while the queue is full, by default."""
@@ -152,6 +138,7 @@ class _Feed:
             self._followers.pop(stream).cancel()
 
 
+@public("ztransport.broker")
 class Broker:
     """Serves topics on a node. Create one with `open_broker`."""
 
@@ -206,7 +193,7 @@ class Broker:
             self._misrouting.check_publish(metadata.get("topic", b""), metadata)
         if (offset := self.topics._append(metadata, message.payload)) is None:
             raise self._full()
-        return OFFSET.pack(offset)
+        return wire.OFFSET.pack(offset)
 
     def _full(self) -> zt.Overloaded:
         text = MEMORY_FULL if self.topics._budget.is_exhausted else QUEUE_FULL
@@ -284,7 +271,7 @@ class Broker:
             )
 
     def _first_message(self, stream: zt.Stream, start: int, age: float) -> bytes:
-        first, metadata = OFFSET.pack(start), stream.metadata
+        first, metadata = wire.OFFSET.pack(start), stream.metadata
         if wire.POSITION_KEY in metadata:
             first += self.topics.epoch
         if wire.PARTITIONS_KEY in metadata:
@@ -507,6 +494,7 @@ def _one_of(scopes: set[trio.CancelScope]) -> Iterator[trio.CancelScope]:
             scopes.remove(scope)
 
 
+@public("ztransport.broker")
 @asynccontextmanager
 async def open_broker(
     address: str | None,
@@ -581,10 +569,7 @@ async def open_broker(
             broker._leftovers.report()
 
 
+@public("ztransport.broker")
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command ``ztransport broker`` until it is stopped."""
     serving.run_command("broker", arguments)
-
-
-if __name__ == "__main__":
-    main()

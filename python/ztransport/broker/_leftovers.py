@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ztransport._broker.reports import report_exit
+from ztransport.topics._reports import report_exit
 
 if TYPE_CHECKING:
     from ztransport.topics import Partition, Subscription, Topics

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final
+
+from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
 
 HELD_BYTES_MAX: Final = 256 << 20
 """The memory that one absent subscriber may hold, over all topics, without a warning."""
@@ -22,26 +23,10 @@ _LOSSES: Final = {
 }
 """The limits that can evict a place: the metric's label, and the log's text."""
 
-REPEAT_SECONDS: Final = 60.0
-"""The least time between two warnings of a lasting condition."""
-
 _OVERLAP_SWEEPS_MAX: Final = 3
 """The sweeps, a minute apart, for which the two processes of a rolling deploy may overlap."""
 
 _logger = logging.getLogger("ztransport.broker")
-
-
-class Throttle:
-    """Limits an action to once in ``seconds``."""
-
-    def __init__(self, seconds: float) -> None:
-        self._seconds, self._next = seconds, -math.inf
-
-    def allows(self) -> bool:
-        """Return whether the action may run now, and if so, start the next interval."""
-        if is_due := (now := time.monotonic()) >= self._next:
-            self._next = now + self._seconds
-        return is_due
 
 
 class Reports:

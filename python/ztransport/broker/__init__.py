@@ -1,0 +1,20 @@
+"""A broker: it handles requests, queues published messages, and pushes them to subscribers.
+
+The queues are in `ztransport.topics`, and a client is in `ztransport.pubsub`. Usage::
+
+    async with open_broker("0.0.0.0:9000", cluster="c", node_id="b1", tls=tls) as broker:
+        broker.node.handle("orders.count", lambda message: b"%d" % len(orders))
+        await trio.sleep_forever()
+
+:doc:`/reference/broker` describes its subjects, and what happens under overload.
+"""
+
+from typing import Final
+
+from ztransport._broker import wire
+from ztransport.broker._server import Broker, main, open_broker
+
+__all__ = ["OFFSET", "Broker", "main", "open_broker"]
+
+OFFSET: Final = wire.OFFSET
+"""The wire format of an offset."""

@@ -1,0 +1,5 @@
+"""``python -m ztransport.broker``."""
+
+from ztransport.broker import main
+
+main()
