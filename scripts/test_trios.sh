@@ -16,5 +16,5 @@ for release in "${releases[@]}"; do
     echo "$name"
     PYTHONDONTWRITEBYTECODE='' PYTHONPATH="$folder/$name" "$python" -m pytest --quiet -m "not slow" \
         tests/core/test_ctrl_c.py \
-        tests/core/backends/test_{borrowed_task,lone_steps,trio_internals,trio_poller}.py "$@"
+        tests/backends/test_{borrowed_task,lone_steps,trio_internals,trio_poller}.py "$@"
 done

@@ -94,10 +94,10 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: make develop
       - run: .venv/bin/python -m pip install --upgrade "${{ matrix.trio }}"
-      - run: .venv/bin/python -m pytest --numprocesses=auto -m "not tools" tests/core --ignore tests/core/backends/test_trio_internals.py
+      - run: .venv/bin/python -m pytest --numprocesses=auto -m "not tools" tests/{core,backends,metrics,tracing,zeebe} --ignore tests/backends/test_trio_internals.py
       - name: Fail if the newest release of Trio is untested
         if: ${{ !cancelled() && matrix.trio == 'trio' }}
-        run: .venv/bin/python -m pytest tests/core/backends/test_trio_internals.py
+        run: .venv/bin/python -m pytest tests/backends/test_trio_internals.py
 
   # No published record is from ARM. bench/records/README.md says how to add this one.
   benchmark-on-arm:
