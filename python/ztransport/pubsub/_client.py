@@ -36,7 +36,7 @@ _from_bytes: Final = int.from_bytes
 
 
 @public("ztransport.pubsub")
-async def publish(  # noqa: C901, PLR0915 - the hot path, in one frame
+async def publish(  # noqa: C901 - the hot path, in one frame
     peer: zt.Peer | zt.Group,
     topic: str,
     payload: zt.Payload,

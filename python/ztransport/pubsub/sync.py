@@ -17,14 +17,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from time import monotonic
 from typing import Any, Literal
 
 import ztransport.sync as zt
 from ztransport._buffers import snapshot
+from ztransport.config import check_seconds
 from ztransport.pubsub import _client
 from ztransport.pubsub._blocking import ReadAhead, Subscriber
 from ztransport.pubsub._deliveries import Delivery
-from ztransport.sync._loop import BackgroundLoop, OwnTimeout, retire_if_unused
+from ztransport.pubsub._lanes import threads
+from ztransport.pubsub._routes import route
+from ztransport.pubsub._source import encoded
+from ztransport.sync._loop import BackgroundLoop, OwnTimeout, retire_if_unused, time_left
 from ztransport.sync._proxy import Handle
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]
@@ -57,14 +62,24 @@ def publish(
 
     Example::
 
-        offset = pubsub.sync.publish(broker, "orders", b"tea", key="customer-12")
+        offset = publish(broker, "orders", b"tea", key="customer-12")
     """
     loop, server = _unwrap(peer)
+    metadata = route(key, partition)
+    metadata["topic"] = encoded(topic)
+    if timeout is not None:
+        check_seconds("timeout", timeout)
+    seconds = time_left(timeout)
+    if (subject := threads.open_subject(server, metadata)) is not None:
+        began = monotonic()
+        if (reply := threads.attempt(server, subject, payload, metadata, seconds)) is not None:
+            return int.from_bytes(reply, "little")
+        seconds = None if seconds is None else max(0.0, seconds - (monotonic() - began))
     # The loop may send the message after an interrupted caller has reused its buffer.
     payload = snapshot(payload)
-    with OwnTimeout(timeout) as left:
+    with OwnTimeout(seconds) as seconds:
         return loop.run(
-            _client.publish, server, topic, payload, key=key, partition=partition, timeout=left
+            _client.publish, server, topic, payload, key=key, partition=partition, timeout=seconds
         )
 
 
@@ -102,7 +117,7 @@ def subscribe(
 
     Example::
 
-        with pubsub.sync.subscribe(broker, "orders") as orders:
+        with subscribe(broker, "orders") as orders:
             for order in orders:
                 print(order.offset, order.payload)
                 orders.acknowledge()

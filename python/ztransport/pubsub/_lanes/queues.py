@@ -211,6 +211,11 @@ class Lanes:
         lane.running.add(ticket)
         return ticket
 
+    def flowing_subject(self, number: int) -> str | None:
+        """Return a lane's subject if a call may be sent on it now. Any thread may call this."""
+        lane = self.by_broker.get(number % self.partitions % self.brokers)
+        return None if lane is None else lane.flowing
+
     def arrange(self, partitions: int, brokers: int, source: Replica | None) -> None:
         """Move all calls to the lanes of a layout, if it is new. Those lanes are not open yet."""
         if (partitions, brokers) == (self.partitions, self.brokers):
