@@ -9,7 +9,7 @@ import trio.testing
 
 import ztransport as zt
 from tests.support import roles
-from tests.support.waiting import until
+from tests.support.waiting import HANG_SECONDS, until
 from ztransport.pubsub import publish, subscribe
 from ztransport.pubsub._deliveries import Cursor
 from ztransport.topics import Topics
@@ -228,3 +228,21 @@ async def test_short_subscriptions_begin_at_every_partition():
             if len(firsts) == 3:
                 break
     assert firsts == {b"0", b"1", b"2"}
+
+
+@any_partitions
+async def test_a_drain_lets_a_subscriber_make_calls_until_its_block_ends(partitions):
+    async def work(task_status):
+        async with subscribe(peer, "jobs") as jobs:
+            await anext(jobs)
+            task_status.started()
+            await until(lambda: node._is_draining)
+            await publish(peer, "results", b"", timeout=HANG_SECONDS / 2)
+            jobs.acknowledge()
+
+    async with roles.served(topics := filled(partitions)) as (_, peer):
+        node = peer._dialler()
+        async with trio.open_nursery() as nursery:
+            await nursery.start(work)
+            assert await node.drain(HANG_SECONDS)
+        await until(lambda: sum(len(queue(topics, number)) for number in range(partitions)) == 5)

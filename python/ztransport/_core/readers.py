@@ -80,6 +80,8 @@ class Readers:
 
     def __init__(self) -> None:
         self.subscriptions: WeakSet[Inbox] = WeakSet()
+        self.broker_subscriptions: set[Callable[[], bool]] = set()
+        """For each open `pubsub.subscribe` block, a test of whether it may still have work."""
         self._readers: set[ref[Reader]] = set()
         """A `WeakSet` could not be iterated while another thread adds to it."""
         self._excused: list[object] = []
@@ -99,6 +101,10 @@ class Readers:
         finally:
             for caller in callers:
                 self._excused.remove(caller)
+
+    def is_any_working(self) -> bool:
+        """Whether a drain must keep the node's peers usable, because a reader may make calls."""
+        return self.count_working() > 0 or any(test() for test in self.broker_subscriptions)
 
     def count_working(self) -> int:
         """Return the number of readers that a drain must wait for now."""

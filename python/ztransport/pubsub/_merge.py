@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from time import monotonic
 from typing import Final
@@ -17,7 +17,7 @@ from ztransport._ztransport import Notifier
 from ztransport.pubsub import _positions
 from ztransport.pubsub._deliveries import Delivery, Receipt
 from ztransport.pubsub._reader import OnGap, Reader
-from ztransport.pubsub._source import Source
+from ztransport.pubsub._source import Server, Source, node_of
 from ztransport.pubsub._turns import Turns
 
 _PROGRESS_SECONDS: Final = 0.5
@@ -313,6 +313,13 @@ class Merge:
             self._ended.add(number)
         self._changed.notify()
 
+    def may_have_work(self) -> bool:
+        """Whether a message is unacknowledged or unread, or a stream can still bring one."""
+        return not self.is_closed and any(
+            reader.newest is not None or reader.cursor.committed < reader.cursor.next_offset
+            for reader in self.readers
+        )
+
     def close(self) -> None:
         """End the streams and the background tasks, and the reads of other tasks."""
         self.is_closed = self._is_halted = True
@@ -334,4 +341,19 @@ async def open_merge(
     async with base.running().serving(None) as loop:
         with closing(Merge(source, start, on_gap, loop)) as merge:
             await merge.begin(None if partition == "all" else partition)
-            yield merge
+            with _holding_drain(merge, source.server):
+                yield merge
+
+
+@contextmanager
+def _holding_drain(merge: Merge, server: Server) -> Iterator[None]:
+    """Let the subscriber make calls during its node's drain, which waits for its streams anyway."""
+    node = node_of(server)
+    tests = (
+        set() if node is None or node._is_draining else node._shutdown.readers.broker_subscriptions
+    )
+    tests.add(merge.may_have_work)
+    try:
+        yield
+    finally:
+        tests.remove(merge.may_have_work)

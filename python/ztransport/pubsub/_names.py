@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import ztransport as zt
 from ztransport._backends import base
 from ztransport._broker import wire
-from ztransport.pubsub._source import PAUSE_SECONDS_MIN, Server, encoded, now, token_of
+from ztransport.pubsub._source import PAUSE_SECONDS_MIN, Server, encoded, node_of, now, token_of
 
 _NAME_BYTES_MAX: Final = 255
 """The maximum length of ``NODE_ID#NAME``, which is the longest that a broker can declare."""
@@ -42,7 +42,9 @@ def choose_name(name: object, *, durable: bool) -> str:
         raise zt.ConfigurationError(f"name must be a str, not {type(name).__name__}")
     if name and not durable:
         raise zt.ConfigurationError("a name keeps a place: give name or durable=False, not both")
-    return name or "" if durable else os.urandom(8).hex()
+    if not durable:
+        return os.urandom(8).hex()
+    return name or ""
 
 
 @asynccontextmanager
@@ -85,9 +87,7 @@ def _taken(topic: str, name: str) -> zt.ConfigurationError:
 
 
 def _full_name(server: Server, name: str) -> bytes:
-    pool = getattr(server, "_pool", None)
-    node = getattr(server, "_dialler", lambda: None)() if pool is None else pool.node
-    if node is None:
+    if (node := node_of(server)) is None:
         raise zt.NotSupported(
             "name= and durable=False need a peer that an open node has dialled: use node.connect"
         )

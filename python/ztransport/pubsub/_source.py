@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 from weakref import WeakKeyDictionary
 
 import ztransport as zt
@@ -17,6 +17,9 @@ from ztransport._backends import base
 from ztransport._broker import refusals, wire
 from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
 from ztransport._ztransport import Notifier
+
+if TYPE_CHECKING:
+    from ztransport._core.node import Node
 
 Server: TypeAlias = "zt.Peer | zt.Group"
 
@@ -57,6 +60,13 @@ def _is_at_capacity(error: zt.Error) -> bool:
     if isinstance(error, zt.Overloaded):
         return refusals.kind(error) is not refusals.Kind.BROKER_SILENT
     return refusals.kind(error) is refusals.Kind.TOO_MANY_STREAMS
+
+
+def node_of(server: Server) -> Node | None:
+    """Return the node of a group, or the one that has dialled a peer."""
+    pool = getattr(server, "_pool", None)
+    node: Node | None = getattr(server, "_dialler", lambda: None)() if pool is None else pool.node
+    return node
 
 
 def token_of(server: Server) -> bytes:

@@ -18,9 +18,9 @@ from ztransport._group.errors import detached
 from ztransport._ztransport import Notifier, Waiter
 from ztransport.config import check_seconds
 from ztransport.pubsub._lanes.queues import NO_CONNECTION, Lanes, Ticket, serials
+from ztransport.pubsub._source import node_of
 
 if TYPE_CHECKING:
-    from ztransport._core.node import Node
     from ztransport._group.replica import Replica
     from ztransport._types import Metadata, Payload
 
@@ -118,7 +118,7 @@ class Publish(Ticket):
 
     def _has_stopped(self) -> bool:
         """Whether the program has ended its calls, so that none is retried."""
-        return (node := self._own_node()) is not None and node._has_stopped_calling
+        return (node := node_of(self._server)) is not None and node._has_stopped_calling
 
     def _left(self) -> float:
         return max(0.0, self.deadline - monotonic())
@@ -212,7 +212,7 @@ class Publish(Ticket):
                 self._note_refused_opening(peer, error)
             is_cancelled = not isinstance(error, Exception | GeneratorExit)
             has_expired = is_cancelled or isinstance(error, DeadlineExceeded)
-            node = self._own_node()
+            node = node_of(self._server)
             if has_expired and len(self.lane.held) > 1 and node and not node._is_closed:
                 node._begin(partial(self._open_for_others, peer, self.lane.replica))
             raise
@@ -266,13 +266,9 @@ class Publish(Ticket):
         if subject == lane_wire.PLAIN and not self.lane.held and self._server._lanes is self._lanes:
             self._server._lanes = Lanes(bypassed_on=self._server._connection_id)
 
-    def _own_node(self) -> Node | None:
-        node: Node | None = getattr(self._server, "_dialler", lambda: None)()
-        return node
-
     def _hold_drain(self) -> None:
         """Make a drain wait for this call, as it would if the engine had it already."""
-        if self._node is None and (node := self._own_node()) and not node._is_draining:
+        if self._node is None and (node := node_of(self._server)) and not node._is_draining:
             node._count_handlers(1)
             self._node = node
 

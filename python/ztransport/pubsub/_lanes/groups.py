@@ -19,7 +19,6 @@ from ztransport.pubsub._lanes.paths import JITTER_SECONDS, PATIENCE_SECONDS
 from ztransport.pubsub._lanes.queues import Lane, Lanes
 
 if TYPE_CHECKING:
-    from ztransport._core.node import Node
     from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
     from ztransport._types import Metadata, Payload
@@ -283,9 +282,6 @@ class GroupPublish(Publish):
 
     def _has_stopped(self) -> bool:
         return self._server._pool.is_closing or super()._has_stopped()
-
-    def _own_node(self) -> Node | None:
-        return self._server._pool.node
 
 
 def _has_unread_replies(replica: Replica) -> bool:
