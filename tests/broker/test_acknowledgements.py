@@ -89,6 +89,17 @@ async def test_a_batch_is_acknowledged_as_a_whole_and_only_on_request(partitions
         assert sorted(numbers + await next_run(peer, topics)) == [*range(12)]
 
 
+async def test_only_a_subscriber_that_holds_may_name_the_messages_of_a_batch():
+    async with roles.served(topics := filled()) as (_, peer):
+        async with subscribe(peer, "jobs") as jobs:
+            batch = await anext(jobs.batches())
+            with pytest.raises(zt.ConfigurationError, match=r"as a whole.*hold=True"):
+                jobs.acknowledge(*batch)
+        async with subscribe(peer, "jobs", hold=True) as jobs:
+            jobs.acknowledge(*await anext(jobs.batches(1)))
+        assert await next_run(peer, topics) == [1, 2, 3, 4, 5]
+
+
 async def test_a_subscriber_that_does_not_hold_may_name_its_messages():
     async with roles.served(topics := filled()) as (_, peer):
         async with subscribe(peer, "jobs") as jobs:

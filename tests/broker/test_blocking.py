@@ -83,7 +83,10 @@ def test_reading_ahead_acknowledges_nothing(node, peer, is_group, caplog):
         got = take(jobs, 20)
     assert caplog.messages == []
     with subscribe(server, "jobs", name="worker") as jobs:
-        got += [int(job.payload) for job in next(jobs.batches(5))]
+        batch = next(jobs.batches(5))
+        got += [int(job.payload) for job in batch]
+        with pytest.raises(zt.ConfigurationError, match="as a whole"):
+            jobs.acknowledge(*batch)
         jobs.acknowledge()
         next(jobs)
         with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\).*hold=True"):

@@ -188,9 +188,9 @@ class Subscriber:
                 orders.acknowledge()
         """
         check_count(count_max)
-        return iter(partial(self._read, count_max), [])
+        return iter(partial(self._read, count_max, is_batch=True), [])
 
-    def _read(self, count_max: int) -> list[Delivery]:
+    def _read(self, count_max: int, *, is_batch: bool = False) -> list[Delivery]:
         """Return up to ``count_max`` messages, or none at the end."""
         ahead, taken = self._ahead, list[Receipt]()
         try:
@@ -201,7 +201,7 @@ class Subscriber:
                 if ahead.fill(count_max):
                     taken += islice(self._taking, min(count_max, len(ahead.unread)))
                 if self._is_exclusive or self._hold:
-                    self._outstanding.add(taken)
+                    self._outstanding.add(taken, is_batch=is_batch)
             finally:
                 try:  # noqa: SIM105 - only the lock knows whether a signal came before it was taken
                     self._turn.release()
@@ -223,8 +223,8 @@ class Subscriber:
                 read. With ``hold=True``, there is no default.
 
         Raises:
-            ConfigurationError: No message is given although the subscriber holds some, or an
-                argument is no `Delivery`.
+            ConfigurationError: No message is given although the subscriber holds some, the messages
+                of a batch are given without ``hold=True``, or an argument is no `Delivery`.
 
         Example::
 

@@ -74,12 +74,13 @@ class Outstanding:
     """The messages that a program has been given and has not acknowledged. Threads may share it."""
 
     def __init__(self, *, hold: bool) -> None:
-        self._hold = hold
+        self._hold, self._is_batch = hold, False
         self.receipts: dict[int, Receipt] = {}
         """By the identity of the delivery, because hashing a large one is slow."""
 
-    def add(self, receipts: Iterable[Receipt]) -> None:
+    def add(self, receipts: Iterable[Receipt], *, is_batch: bool = False) -> None:
         """Record that the program gets these messages."""
+        self._is_batch = is_batch
         for receipt in receipts:
             self.receipts[id(receipt[0])] = receipt
 
@@ -90,11 +91,18 @@ class Outstanding:
 
     def select(self, deliveries: Sequence[Delivery]) -> list[Receipt]:
         """Return what a call of ``acknowledge(*deliveries)`` acknowledges."""
+        if deliveries and self._is_batch and self.receipts and not self._hold:
+            # A program that passes those that have succeeded would acknowledge all when none has.
+            raise zt.ConfigurationError(
+                "a batch is acknowledged as a whole: call acknowledge() without arguments, or pass"
+                " hold=True to subscribe if you acknowledge single messages"
+            )
         if deliveries:
             return [receipt for delivery in deliveries if (receipt := self._find(delivery))]
         if self._hold and self.receipts:
             raise zt.ConfigurationError(
-                "with hold=True, pass the processed messages: acknowledge(*deliveries)"
+                "with hold=True, pass the processed messages: call acknowledge(*deliveries), and"
+                " skip that call if there are none"
             )
         return list(self.receipts.values())
 

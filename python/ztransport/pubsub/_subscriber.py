@@ -78,7 +78,7 @@ class Subscriber:
             raise StopAsyncIteration
         receipts = merge.complete_batch(first, count_max)
         if self._is_exclusive or self._hold:
-            self._outstanding.add(receipts)
+            self._outstanding.add(receipts, is_batch=True)
         else:
             merge.acknowledge(receipts)
         return [receipt[0] for receipt in receipts]
@@ -100,8 +100,8 @@ class Subscriber:
                 read. With ``hold=True``, there is no default.
 
         Raises:
-            ConfigurationError: No message is given although the subscriber holds some, or an
-                argument is no `Delivery`.
+            ConfigurationError: No message is given although the subscriber holds some, the messages
+                of a batch are given without ``hold=True``, or an argument is no `Delivery`.
 
         Example::
 
