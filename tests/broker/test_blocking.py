@@ -7,6 +7,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 
 import pytest
 import trio
@@ -22,15 +23,19 @@ from ztransport.testing import crash
 from ztransport.topics import Topics
 
 
-@contextmanager
 def broker_in_thread(topics, address=roles.LOOPBACK):
-    """Yield a broker's address. The broker crashes at the end of the block."""
+    return in_thread(partial(roles.broker, topics, address, drain_timeout=0))
+
+
+@contextmanager
+def in_thread(opening):
+    """Yield a server's address. The server crashes at the end of the block."""
 
     async def serve():
-        async with roles.broker(topics, address, drain_timeout=0) as broker:
-            addresses.append(broker.node.address)
+        async with opening() as server:
+            addresses.append(server.node.address)
             await trio.to_thread.run_sync(stop.wait)
-            crash(broker.node)
+            crash(server.node)
 
     addresses, stop = [], threading.Event()
     (thread := threading.Thread(target=trio.run, args=[serve])).start()
@@ -176,6 +181,50 @@ def test_a_crash_is_reported_once_in_the_reading_thread_before_any_message(node,
                 next(jobs)
             on_gap(None)
         assert (take(jobs, 1), gaps) == ([7], [(None, threading.current_thread())])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_direct", [False, True])
+def test_only_the_first_publish_and_retries_need_the_background_loop(node, is_direct, monkeypatch):
+    def counted(*arguments, **options):
+        visits.append(options["timeout"])
+        return pubsub.publish(*arguments, **options)
+
+    visits = []
+    monkeypatch.setattr("ztransport.pubsub._client.publish", counted)
+    with (
+        broker_in_thread(Topics(queue_messages_max=3)) as broker,
+        in_thread(partial(roles.gateway, broker, drain_timeout=0)) as gateway,
+    ):
+        peer = node.connect(broker if is_direct else gateway)
+        assert [publish(peer, "jobs", bytearray(1), key="tea") for _ in range(3)] == [0, 1, 2]
+        with pytest.raises(zt.Rejected, match="wildcard"):
+            publish(peer, "jobs.*", b"")
+        assert len(visits) == 1
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(publish, peer, "jobs", b"3", timeout=HANG_SECONDS)
+            block_until(lambda: len(visits) == 2)
+            with subscribe(peer, "jobs") as jobs:
+                next(jobs.batches())
+                jobs.acknowledge()
+            assert waiting.result(HANG_SECONDS) == 3
+        assert visits[1] < HANG_SECONDS
+
+
+@pytest.mark.slow
+def test_a_publish_reopens_its_lane_after_the_brokers_restart(node, monkeypatch):
+    monkeypatch.setattr("ztransport.gateway._server.REDIAL_SECONDS", 0.02)
+    with ExitStack() as stack:
+        with broker_in_thread(Topics(), f"{own_loopback()}:0") as broker:
+            gateway = stack.enter_context(
+                in_thread(partial(roles.gateway, broker, drain_timeout=0))
+            )
+            peer = node.connect(gateway)
+            assert [publish(peer, "jobs", b"") for _ in range(2)] == [0, 1]
+        stack.enter_context(broker_in_thread(Topics(), broker))
+        with subscribe(peer, "jobs") as jobs:
+            assert [publish(peer, "jobs", b"%d" % number) for number in range(3)] == [0, 1, 2]
+            assert take(jobs, 3) == [0, 1, 2]
 
 
 DAEMON = """
