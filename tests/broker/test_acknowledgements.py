@@ -47,7 +47,7 @@ async def next_run(peer, topics):
 
 
 async def cut_streams(broker, peer):
-    for stream in list(broker._lazy_streams):
+    for stream in list(broker._subscribers):
         stream.reset(zt.Overloaded("cut off"))
     await peer.request("epoch", b"")
 
@@ -126,7 +126,7 @@ async def test_a_held_message_comes_again_whatever_is_acknowledged_after_it(
             for job in reversed(held):
                 if job.payload != b"1":
                     jobs.acknowledge(job)
-            await until(lambda: len(broker._lazy_streams) == partitions)
+            await until(lambda: len(broker._subscribers) == partitions)
             with trio.move_on_after(0.02):
                 pytest.fail(f"{await anext(jobs)} came twice")
             await until(lambda: sum(map(len, topics)) == len(again))
@@ -222,9 +222,9 @@ async def test_a_cancelled_read_does_not_end_the_batches():
 async def test_a_stream_that_was_cut_is_reopened_before_its_turn():
     async with roles.served(filled(8, 16)) as (broker, peer), subscribe(peer, "jobs") as jobs:
         await cut_streams(broker, peer)
-        await until(lambda: not broker._lazy_streams)
+        await until(lambda: not broker._subscribers)
         got = await roles.take(jobs, 1)
-        await until(lambda: len(broker._lazy_streams) == 8)
+        await until(lambda: len(broker._subscribers) == 8)
         got += await roles.take(jobs, 15)
     assert sorted(int(job.payload) for job in got) == [*range(16)]
 

@@ -50,7 +50,7 @@ async def test_every_subscriber_gets_every_message() -> None:
 async def test_lone_messages_and_bursts_arrive_in_order_while_other_subscribers_stall_or_leave(
     gap_seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ztransport.broker._server._BURST_GAP_SECONDS", gap_seconds)
+    monkeypatch.setattr("ztransport.broker._delivery._BURST_GAP_SECONDS", gap_seconds)
     published: list[bytes] = []
     async with (
         roles.served() as (_, peer),

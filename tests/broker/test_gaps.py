@@ -120,7 +120,7 @@ async def test_a_stored_position_before_the_oldest_message_raises_once_except_in
 async def test_a_running_subscriber_gets_the_error_from_a_read_and_can_continue(partitions):
     async with served(partitions) as (broker, peer), subscribe(peer, "jobs") as jobs:
         broker._is_draining = broker._has_drained = True
-        for stream in list(broker._lazy_streams):
+        for stream in list(broker._subscribers):
             stream.reset(zt.Overloaded("cut off"))
         await until(lambda: not any(one.subscribers_count for one in broker.topics))
         others_read(broker.topics, 5)

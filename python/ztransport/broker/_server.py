@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Final, Unpack
@@ -20,7 +19,7 @@ from ztransport._broker.departures import Departures
 from ztransport._errors import error_reply
 from ztransport._public import public
 from ztransport._security import TLSConfig
-from ztransport._ztransport import Notifier
+from ztransport.broker._delivery import Feed, Sender, StallRule
 from ztransport.broker._gaps import Acknowledge, Gap
 from ztransport.broker._leftovers import Leftovers
 from ztransport.broker._misrouting import Misrouting
@@ -30,7 +29,7 @@ from ztransport.topics._holds import HoldTime
 from ztransport.topics._queues import MEMORY_FULL
 
 CREDIT_TIMEOUT_SECONDS: Final = 5.0
-"""How long a subscriber may acknowledge nothing while the queue is full, by default."""
+"""How long a subscriber may make no progress while the queue is full, by default."""
 
 SUBSCRIBER_GRACE_SECONDS: Final = math.inf
 """The default time for which a disconnected subscriber's offset, and its unread messages, are kept.
@@ -46,17 +45,8 @@ A subscriber needs 15 seconds to leave a frozen gateway. One that hangs costs th
 _TIDY_SECONDS: Final = 60.0
 """How long a new broker keeps consumed messages, and how often it ages superseded places."""
 
-_LAZY_CREDIT_TIMEOUT_SECONDS_MIN: Final = 1.0
+_LAZY_STALL_SECONDS_MIN: Final = 1.0
 """With a shorter ``credit_timeout``, a lazy acknowledgement could be taken for a stall."""
-
-PUSH_MESSAGES_MAX: Final = 4_096
-"""The maximum batch of messages for one subscriber."""
-
-_BURST_GAP_SECONDS: Final = 25e-6
-"""Messages that follow each other this closely have arrived together, and are sent as a batch."""
-
-_LONE_FOLLOWERS_MAX: Final = 8
-"""Up to this many subscribers, the publish handler delivers inline. More would delay its reply."""
 
 _PARTITION_CHOICES: Final = frozenset({"partition", "key", wire.BLOCK_KEY})
 """The metadata with which a subscription selects a partition."""
@@ -64,78 +54,9 @@ _PARTITION_CHOICES: Final = frozenset({"partition", "key", wire.BLOCK_KEY})
 _DELIVERY_SHARE: Final = 0.8
 """The share of ``drain_timeout`` for delivering. Running calls and closing need the rest."""
 
-QUEUE_FULL: Final = refusals.QUEUE_FULL
 _STOPPING: Final = "the broker is stopping: publish and subscribe elsewhere"
 
 _logger = logging.getLogger("ztransport.broker")
-
-
-class _Feed:
-    """Sends new messages to all subscribers of a partition that are up to date, from one task.
-
-    Waking each subscriber's own task would cost more than the message. Waking even one is much of
-    the cost of a lone message, so the publish handler delivers inline unless there is a burst.
-    """
-
-    def __init__(self, partition: Partition, node: zt.Node) -> None:
-        self._partition = partition
-        self._offset = partition.end
-        self._followers: dict[zt.Stream, trio.CancelScope] = {}
-        self._lead = trio.Lock()
-        self._due = Notifier(node.engine)  # It wakes a task without Trio's Python code.
-        self._lone_from = math.inf
-        """The time from which a new message counts as lone; infinite while they come in bursts."""
-
-    async def follow(self, stream: zt.Stream) -> None:
-        """Push new messages to an up-to-date subscriber; return once it lacks credit for one."""
-        self._push()
-        with trio.CancelScope() as scope:
-            self._followers[stream] = scope
-            try:
-                # The task of one waiting subscriber pushes to all of them. When it leaves, the next
-                # takes over.
-                async with self._lead:
-                    await self._push_bursts()
-            finally:
-                self._followers.pop(stream, None)
-
-    async def _push_bursts(self) -> None:
-        try:
-            while True:
-                # One message that closely follows a lone one makes a burst too.
-                is_lone = self._partition.end == self._offset + 1 and self._lone_from == math.inf
-                self._lone_from = -math.inf if is_lone else math.inf
-                self._push()
-                self._partition._watch(self._appended)
-                await self._due.wait()
-        finally:
-            self._partition._unwatch(self._appended)
-
-    def _appended(self, messages: list[bytes]) -> None:
-        """Deliver a lone message. The feed watches only while it has sent all earlier ones."""
-        if len(self._followers) > _LONE_FOLLOWERS_MAX or time.monotonic() < self._lone_from:
-            self._partition._unwatch(self._appended)
-            self._due.notify()
-            return
-        self._send(messages)
-        self._lone_from = time.monotonic() + _BURST_GAP_SECONDS
-
-    def _push(self) -> None:
-        while self._followers and (
-            messages := self._partition.read(self._offset, PUSH_MESSAGES_MAX)
-        ):
-            self._send(messages)
-        self._offset = self._partition.end
-
-    def _send(self, messages: list[bytes]) -> None:
-        self._offset += (count := len(messages))
-        for stream in [*self._followers]:
-            try:
-                if stream.send_many_nowait(messages) == count:
-                    continue
-            except zt.Error:
-                pass  # The subscriber's own task will send again, and raise the error.
-            self._followers.pop(stream).cancel()
 
 
 @public("ztransport.broker")
@@ -157,17 +78,15 @@ class Broker:
         """The broker's node, to which you can add handlers."""
         self.topics = topics
         """The queues that the broker serves."""
-        self._credit_timeout = CREDIT_TIMEOUT_SECONDS if credit_timeout is None else credit_timeout
-        self._window_timeout = math.inf if credit_timeout is None else credit_timeout
-        """How long a subscriber may leave its flow-control window full."""
+        seconds = CREDIT_TIMEOUT_SECONDS if credit_timeout is None else credit_timeout
+        self._stall_rule = StallRule(seconds, credit_timeout is not None, self._cut_off)
         self._cuts = {"queue_full": 0, "credit_timeout": 0}
         self._subscriber_grace = subscriber_grace
         self._is_draining = False
         self._has_drained = False
-        self._publishers: set[trio.CancelScope] = set()
-        self._subscribers: set[trio.CancelScope] = set()
-        self._lazy_streams: set[zt.Stream] = set()
-        self._feeds: WeakValueDictionary[Partition, _Feed] = WeakValueDictionary()
+        self._publishers: dict[zt.Stream, trio.CancelScope] = {}
+        self._subscribers: dict[zt.Stream, trio.CancelScope] = {}
+        self._feeds: WeakValueDictionary[Partition, Feed] = WeakValueDictionary()
         self._departures: WeakValueDictionary[tuple[Partition, str | None], Departures] = (
             WeakValueDictionary()
         )
@@ -196,7 +115,7 @@ class Broker:
         return wire.OFFSET.pack(offset)
 
     def _full(self) -> zt.Overloaded:
-        text = MEMORY_FULL if self.topics._budget.is_exhausted else QUEUE_FULL
+        text = MEMORY_FULL if self.topics._budget.is_exhausted else refusals.QUEUE_FULL
         return zt.Overloaded(text).passed_on()
 
     async def _publish(self, stream: zt.Stream) -> None:
@@ -204,7 +123,7 @@ class Broker:
         self._partitions_check.check_stream(stream)
         self._misrouting.check_publish(bytes(stream.payload), stream.metadata)
         using = self.topics.using(stream.payload, stream.metadata)
-        with using as partition, _one_of(self._publishers) as scope:
+        with using as partition, _until_drained(self._publishers, stream) as scope:
             await self._queue(stream, partition)
         if scope.cancelled_caught:
             self._refuse_when_draining()
@@ -239,21 +158,24 @@ class Broker:
             with (
                 self._misrouting.reading(stream, name),
                 departures.of(stream),
-                _one_of(self._subscribers),
                 self._subscribed(stream, partition, name) as (subscription, gap),
-                self._acknowledging_lazily(stream, partition),
             ):
+                feed = self._feeds.setdefault(partition, Feed(partition, self.node))
+                sender = Sender(stream, subscription, feed, self._stall_rule)
                 start, acknowledge = subscription.offset, gap.until_reported(partition.acknowledge)
-                with _releasing(stream, start, acknowledge, subscription):
+                # A subscriber may delay its acknowledgements, where that cannot fill the queue.
+                if self._stall_rule.seconds >= _LAZY_STALL_SECONDS_MIN and not self._is_draining:
+                    stream._permit_lazy(*partition._capacity)
+                with (
+                    _until_drained(self._subscribers, stream),
+                    _releasing(stream, start, acknowledge, subscription),
+                ):
                     age = -gap.count or partition._skipped_age(subscription)
                     await stream.send(self._first_message(stream, start, age))
-                    async with serving.tasks() as tasks:
-                        tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
-                        tasks.start_soon(self._watch, stream, partition, subscription)
-                        await self._push(stream, partition, start)
-            subscription._sent_until = start + stream.sent_count - 1
+                    await sender.run()
+            subscription._sent_until = sender.sent_until
             with _releasing(stream, start, partition._acknowledge_late, subscription):
-                await _finish(stream, is_complete=subscription._sent_until == partition.end)
+                await _finish(stream, is_complete=sender.sent_until == partition.end)
 
     def _check_subscriber(self, stream: zt.Stream) -> None:
         """Refuse a new subscription, unless it may read. A drain admits those of its topics."""
@@ -299,7 +221,7 @@ class Broker:
             finally:
                 subscription.is_closed = _has_unsubscribed(stream, partition, subscription)
                 if _has_gateway_stopped(stream):
-                    partition._reserve(subscription, self._credit_timeout)
+                    partition._reserve(subscription, self._stall_rule.seconds)
 
     def _requested_offset(self, stream: zt.Stream) -> int | None:
         """Return the offset at which a subscriber wants to resume, if it has sent a position."""
@@ -309,56 +231,10 @@ class Broker:
         offset, epoch = wire.POSITION.unpack(position)
         return int(offset) if epoch == self.topics.epoch else 0
 
-    @contextmanager
-    def _acknowledging_lazily(self, stream: zt.Stream, partition: Partition) -> Iterator[None]:
-        """Let a subscriber delay its acknowledgements, where that cannot fill the queue."""
-        if self._credit_timeout >= _LAZY_CREDIT_TIMEOUT_SECONDS_MIN and not self._is_draining:
-            stream._permit_lazy(*partition._capacity)
-        self._lazy_streams.add(stream)
-        try:
-            yield
-        finally:
-            self._lazy_streams.remove(stream)
-
-    async def _push(self, stream: zt.Stream, partition: Partition, start: int) -> None:
-        """Send the queued messages from offset ``start`` on, as the subscriber's credit allows."""
-        feed = self._feeds.setdefault(partition, _Feed(partition, self.node))
-        while True:
-            # Subtract one: the stream's first message held the starting offset, not a queued
-            # message.
-            messages = partition.read(start + stream.sent_count - 1, PUSH_MESSAGES_MAX)
-            if not messages:
-                await feed.follow(stream)
-            elif stream.send_many_nowait(messages) < len(messages):
-                with trio.move_on_after(self._window_timeout) as scope:
-                    before = _progress(stream)
-                    await stream.wait_room()
-                if scope.cancelled_caught and _progress(stream) == before:
-                    raise self._cut_off(stream, partition, "credit_timeout")
-
-    async def _watch(self, stream: zt.Stream, partition: Partition, place: Subscription) -> None:
-        """Cut off a subscriber that acknowledges nothing while the queue is full.
-
-        The timeout runs for every lagging subscriber, not only the slowest. Those that stall
-        together would otherwise keep the queue full for one timeout each.
-        """
-        while True:
-            await partition.wait_full()
-            if place.offset == partition.end:
-                continue
-            before = _progress(stream)
-            with trio.move_on_after(self._credit_timeout):
-                await stream.acknowledged(before + 1)
-                continue
-            if self._window_timeout == math.inf and not partition._is_full:
-                await partition.wait_full()  # The queue has space, so the stall blocks nobody yet.
-            if _progress(stream) == before:
-                raise self._cut_off(stream, partition, "queue_full")
-
     def _cut_off(self, stream: zt.Stream, partition: Partition, reason: str) -> zt.Overloaded:
         """Log and count that a subscriber is cut off, and return the error for its stream."""
         self._cuts[reason] += 1
-        stalled = f"acknowledged nothing for {self._credit_timeout} s"
+        stalled = f"acknowledged nothing for {self._stall_rule.seconds} s"
         cause = "the queue is full" if reason == "queue_full" else "credit_timeout is set"
         name, label = self._delegation.name_of(stream), partition._label
         _logger.warning(
@@ -385,9 +261,9 @@ class Broker:
         messages stay in the topics.
         """
         self._is_draining = True
-        for publisher in self._publishers:
+        for publisher in self._publishers.values():
             publisher.cancel()
-        for stream in self._lazy_streams:
+        for stream in self._subscribers:
             stream._permit_lazy(0, 0)
         with trio.move_on_after(timeout):
             for partition in self.topics:
@@ -397,7 +273,7 @@ class Broker:
         self._has_drained = True
         self._leftovers.note_shutdown()
         self.topics._set_grace(math.inf)  # The topics may outlive the event loop and its timers.
-        for subscriber in self._subscribers:
+        for subscriber in self._subscribers.values():
             subscriber.cancel()
 
 
@@ -417,11 +293,6 @@ def _has_gateway_stopped(stream: zt.Stream) -> bool:
     except zt.Error as error:
         return refusals.kind(error) is refusals.Kind.GATEWAY_STOPPING
     return False
-
-
-def _progress(stream: zt.Stream) -> int:
-    # Acknowledging the first message, which holds only the starting offset, is no progress.
-    return max(stream.acknowledged_count, 1)
 
 
 @contextmanager
@@ -471,27 +342,21 @@ async def _finish(stream: zt.Stream, *, is_complete: bool) -> None:
         return
     if is_complete:
         stream.finish()
-    if _progress(stream) < stream.sent_count:
+    if max(stream.acknowledged_count, 1) < stream.sent_count:  # The first message is no queued one.
         await stream.acknowledged(stream.sent_count)
     stream.reset(zt.ShuttingDown(_STOPPING).passed_on())
 
 
-async def _until_finished(stream: zt.Stream, scope: trio.CancelScope) -> None:
-    """End the subscription when the subscriber finishes its side. Its messages are ignored."""
-    async for _ in stream.batches():
-        pass
-    scope.cancel()
-
-
 @contextmanager
-def _one_of(scopes: set[trio.CancelScope]) -> Iterator[trio.CancelScope]:
-    """Add a cancel scope for this block to ``scopes``, so that a drain can cancel it."""
-    with trio.CancelScope() as scope:
-        scopes.add(scope)
+def _until_drained(
+    scopes: dict[zt.Stream, trio.CancelScope], stream: zt.Stream
+) -> Iterator[trio.CancelScope]:
+    """Enter a cancel scope, and list it in ``scopes`` so that a drain can cancel it."""
+    with trio.CancelScope() as scopes[stream]:
         try:
-            yield scope
+            yield scopes[stream]
         finally:
-            scopes.remove(scope)
+            del scopes[stream]
 
 
 @public("ztransport.broker")
@@ -523,7 +388,7 @@ async def open_broker(
     instead.
 
     Two settings apply even while the queue has space. With ``credit_timeout``, a subscriber that is
-    behind and acknowledges nothing for that long is cut off. With ``subscriber_grace``, a lost
+    behind and makes no progress for that long is cut off. With ``subscriber_grace``, a lost
     subscriber keeps its place only for that long. So does one that ``topics`` declares, until it
     connects.
 

@@ -67,7 +67,7 @@ SUBSCRIBERS: Final = under(
     Setting(
         "credit_timeout",
         SECONDS,
-        "Drop a subscriber that is behind and acknowledges nothing for this long; by default"
+        "Drop a subscriber that is behind and makes no progress for this long; by default"
         " after 5s, and only while the queue is full.",
     ),
     Setting(

@@ -140,7 +140,8 @@ class Merge:
         self._report_at = monotonic() + _PROGRESS_SECONDS
         ready = set(self._ready)
         for number, reader in enumerate(self.readers):
-            reader.report_progress(has_unread=number in ready)
+            # Several backlogs can use up the connection's credit, and keep other streams empty.
+            reader.report_progress(has_unread=number in ready or len(ready) > 1)
 
     async def wait_for_message(self, until: Callable[[], bool] = bool) -> Delivery | None:
         """Return the next message, or `None` at the end. Several tasks get theirs in turn.

@@ -135,6 +135,8 @@ class Partition:
         self._appended = ParkingLot()
         self._released = ParkingLot()
         self._refused = ParkingLot()
+        self._on_full: set[Callable[[], object]] = set()
+        """The callbacks for the next refusal of a message. Each is called once."""
         self.begin = begin
         """The offset of the oldest message that is kept."""
 
@@ -260,7 +262,7 @@ class Partition:
             if (place := self._evictable()) is None:
                 self._note_wait(self._holds.holder())
                 self._refused_at = self._places.needed
-                self._refused.unpark_all()
+                self._report_full()
                 return False
             self._release_place(place, "queue_full")
         budget, cost = self._budget, len(message) + MESSAGE_OVERHEAD
@@ -271,6 +273,11 @@ class Partition:
             return True
         budget.refused = cost
         return False
+
+    def _report_full(self) -> None:
+        self._refused.unpark_all()
+        while self._on_full:
+            self._on_full.pop()()
 
     def _evictable(self) -> Subscription | None:
         """Return the next place to evict, or `None` if that would free no message."""
@@ -859,7 +866,7 @@ class Topics:
         for partition in self:
             partition._fills_memory = partition in partitions
         for partition in partitions:
-            partition._refused.unpark_all()
+            partition._report_full()
 
     def _measure(self) -> None:
         self._budget.measure()

@@ -1,0 +1,201 @@
+"""Pushes a partition's messages to its subscribers, and cuts off those that have stalled."""
+
+from __future__ import annotations
+
+import contextvars
+import math
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+import trio
+
+import ztransport as zt
+from ztransport import serving
+from ztransport._core.progress import Watch
+from ztransport._ztransport import Notifier
+from ztransport.topics import Partition, Subscription
+
+_PUSH_MESSAGES_MAX: Final = 4_096
+"""The maximum batch of messages for one subscriber."""
+
+_BURST_GAP_SECONDS: Final = 25e-6
+"""Messages that follow each other this closely have arrived together, and are sent as a batch."""
+
+_LONE_FOLLOWERS_MAX: Final = 8
+"""Up to this many subscribers, the publish handler delivers inline. More would delay its reply."""
+
+
+class StallRule(NamedTuple):
+    """The time for which a subscriber that is behind may make no progress."""
+
+    seconds: float
+    applies_with_space: bool
+    """Whether the time also runs while the queue is not full."""
+    cut_off: Callable[[zt.Stream, Partition, str], zt.Error]
+    """Returns the error for a stalled stream, given the reason's label in the metrics."""
+
+
+class Feed:
+    """Sends new messages to all subscribers of a partition that are up to date, from one task.
+
+    Waking a task for each subscriber would cost more than the message. Waking even one is much of
+    the cost of a lone message, so the publish handler delivers inline unless there is a burst.
+    """
+
+    def __init__(self, partition: Partition, node: zt.Node) -> None:
+        self.partition = partition
+        self._offset = partition.end
+        self._followers: dict[zt.Stream, Sender] = {}
+        self._has_task = False
+        self._due = Notifier(node.engine)  # It wakes a task without Trio's Python code.
+        self._lone_from = -math.inf
+        """The time from which a new message counts as lone; infinite while they come in bursts."""
+
+    def add(self, stream: zt.Stream, sender: Sender) -> None:
+        """Push new messages to an up-to-date subscriber, until it lacks credit for one."""
+        self._push()
+        self._followers[stream] = sender
+        self.partition._watch(self._appended)
+
+    def remove(self, stream: zt.Stream) -> None:
+        """Stop pushing to a subscriber."""
+        if self._followers.pop(stream, None) and not self._followers:
+            self.partition._unwatch(self._appended)
+
+    def _appended(self, messages: list[bytes]) -> None:
+        """Deliver a lone message. The feed watches only while it has sent all earlier ones."""
+        if len(self._followers) <= _LONE_FOLLOWERS_MAX and time.monotonic() >= self._lone_from:
+            self._send(messages)
+            self._lone_from = time.monotonic() + _BURST_GAP_SECONDS
+            return
+        self.partition._unwatch(self._appended)
+        if self._has_task:
+            self._due.notify()
+        else:
+            self._has_task = True
+            next(iter(self._followers.values())).start(self._push_bursts)
+
+    async def _push_bursts(self) -> None:
+        """Run until the subscription that has started this task ends."""
+        try:
+            while True:
+                # One message that closely follows a lone one makes a burst too.
+                is_lone = self.partition.end == self._offset + 1 and self._lone_from == math.inf
+                self._lone_from = -math.inf if is_lone else math.inf
+                self._push()
+                await self._due.wait()
+        finally:
+            self._has_task = False
+            self._push()
+
+    def _push(self) -> None:
+        partition = self.partition
+        while self._followers and (messages := partition.read(self._offset, _PUSH_MESSAGES_MAX)):
+            self._send(messages)
+        self._offset = partition.end
+        if self._followers:
+            partition._watch(self._appended)
+
+    def _send(self, messages: list[bytes]) -> None:
+        self._offset += (count := len(messages))
+        for stream in [*self._followers]:
+            try:
+                if stream.send_many_nowait(messages) == count:
+                    continue
+            except zt.Error:
+                pass  # The sender will try again, and raise the error.
+            sender = self._followers[stream]
+            sender.start(sender.catch_up)
+            self.remove(stream)
+
+
+class Sender:
+    """Serves one subscriber's stream, whose first message has been sent.
+
+    Tasks are most of the cost of a subscription's start and end. So a task starts only when the
+    subscriber lacks credit, messages come in a burst, or the queue is full.
+    """
+
+    _tasks: trio.Nursery
+
+    def __init__(
+        self, stream: zt.Stream, subscription: Subscription, feed: Feed, rule: StallRule
+    ) -> None:
+        self._stream, self._subscription, self._feed, self._rule = stream, subscription, feed, rule
+        self._partition, self._start = feed.partition, subscription.offset
+        self._context = contextvars.copy_context()
+        self._watches: dict[str, Watch] = {}
+        self._has_ended = False
+
+    @property
+    def sent_until(self) -> int:
+        """The offset of the next message to send."""
+        # Subtract one: the stream's first message held the starting offset, not a queued message.
+        return self._start + self._stream.sent_count - 1
+
+    async def run(self) -> None:
+        """Send messages until the subscriber finishes its side of the stream."""
+        start_watching = partial(self.start, self._watch_while_full)
+        async with serving.tasks() as self._tasks:
+            try:
+                self._partition._on_full.add(start_watching)
+                if not self._send_backlog():
+                    self.start(self.catch_up)
+                async for _ in self._stream.batches():  # Any message reports progress.
+                    for watch in self._watches.values():
+                        watch.restart()
+            finally:
+                self._has_ended = True
+                self._partition._on_full.discard(start_watching)
+                self._feed.remove(self._stream)
+            if self._tasks.child_tasks:
+                self._tasks.cancel_scope.cancel()
+
+    def start(self, task: Callable[[], Awaitable[None]]) -> None:
+        """Start a task that ends with the subscription. The caller may be a publish handler."""
+        self._context.run(self._tasks.start_soon, task)
+
+    def _send_backlog(self) -> bool:
+        """Send what the subscriber's credit allows, and return whether it is up to date."""
+        while messages := self._partition.read(self.sent_until, _PUSH_MESSAGES_MAX):
+            if self._stream.send_many_nowait(messages) < len(messages):
+                return False
+        if not self._has_ended:
+            self._feed.add(self._stream, self)
+        return True
+
+    async def catch_up(self) -> None:
+        """Send the backlog as the subscriber grants credit."""
+        while not self._send_backlog():
+            if not self._rule.applies_with_space:
+                await self._stream.wait_room()
+            elif await self._stalls_before(self._stream.wait_room, "credit_timeout"):
+                raise self._rule.cut_off(self._stream, self._partition, "credit_timeout")
+
+    async def _watch_while_full(self) -> None:
+        """Cut off the subscriber if it makes no progress after the queue has refused a message.
+
+        The timeout runs for every lagging subscriber, not only the slowest. Those that stall
+        together would otherwise keep the queue full for one timeout each.
+        """
+        stream, partition = self._stream, self._partition
+        while True:
+            acknowledged = partial(stream.acknowledged, max(stream.acknowledged_count, 1) + 1)
+            is_behind = self._subscription.offset < partition.end
+            if is_behind and await self._stalls_before(acknowledged, "queue_full"):
+                if not (partition._is_full or self._rule.applies_with_space):
+                    await partition.wait_full()  # The queue has space, so the stall blocks nobody.
+                if not self._watches["queue_full"].pause():
+                    raise self._rule.cut_off(stream, partition, "queue_full")
+            await partition.wait_full()
+
+    async def _stalls_before(self, event: Callable[[], Awaitable[None]], reason: str) -> bool:
+        """Wait for an event while the subscriber makes progress. Return whether it has stalled."""
+        watch = self._watches[reason] = Watch(self._stream, self._rule.seconds)
+        while seconds := watch.pause():
+            with trio.move_on_after(seconds):
+                await event()
+                return False
+        return True
