@@ -120,6 +120,7 @@ def notes(summary: Summary, decision: Decision) -> list[str]:
         *background_notes(summary),
         *dict.fromkeys(_placement_notes(summary)),  # Several hosts may give the same note.
         *_proxy_notes(summary.manifest),
+        *_cut_notes(summary.manifest),
         *_first_hop_notes(summary, decision),
         *_roughness_notes(summary),
         *length_notes(summary),
@@ -348,6 +349,12 @@ def _proxy_notes(manifest: Record) -> Iterator[str]:
     repacks = [name for name, program in programs.items() if "repack" in program.get("version", "")]
     if repacks:
         yield f"Third-party builds from PyPI: {', '.join(repacks)}."
+
+
+def _cut_notes(manifest: Record) -> Iterator[str]:
+    cut = manifest.get("cut_variants", ())
+    if names := ["mutual TLS" if name == st.MTLS else words.named(name) for name in cut]:
+        yield f"--duration left no time for {words.listed(names)}."
 
 
 def _first_hop_notes(summary: Summary, decision: Decision) -> Iterator[str]:
