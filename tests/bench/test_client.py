@@ -129,6 +129,58 @@ async def returns_nothing(node, connect):
 async def exits(node, connect):
     os._exit(7)
 
+def counts(node):
+    sizes = []
+    node.handle("put", lambda message: sizes.append(len(message.payload)))
+    node.handle("report", lambda message: b"%d %d" % (len(sizes), sum(sizes)))
+
+async def sized(node, connect, size=7):
+    peer, sent = await connect(), []
+    async def call(number):
+        await peer.request("put", bytes(size))
+        sent.append(number)
+    yield call
+    stored = await peer.request("report", b"")
+    assert stored == b"%d %d" % (len(sent), len(sent) * size), "the server had other jobs"
+    open(f"size-{size}", "w").close()
+
+async def asserts_at_exit(node, connect):
+    yield await works(node, connect)
+    assert False, "a job was lost"
+
+def flushes(node):
+    setup(node)
+    yield
+    raise OSError("the last flush failed")
+
+async def outlives_its_second(node):
+    setup(node)
+    yield
+    await trio.sleep_forever()
+
+async def loses(node, connect):
+    peer = await connect()
+    async def call(number):
+        await peer.request("get", b"")
+        if number == 20:
+            await trio.Event().wait()
+    return call
+
+async def misspells(node, connect):
+    peer = await connect()
+    return lambda number: peer.request("gte" if number % 3 == 2 else "get", b"")
+
+async def swallows_its_cancellation(node, connect):
+    peer = await connect()
+    async def call(number):
+        await peer.request("get", b"")
+        while number == 20:
+            try:
+                await asyncio.sleep(60)
+            except:
+                pass
+    return call
+
 async def serve():
     async with zt.open_node("127.0.0.1:0", cluster="shop", node_id="shop", tls=None) as node:
         setup(node)
@@ -238,6 +290,76 @@ def test_the_trial_names_a_faulty_client(client, cause):
 def test_an_exception_after_the_trial_stops_the_run():
     with pytest.raises(ClientError, match="AssertionError: planted fault"):
         measure("raises_later")
+
+
+def checked(client, *options, servicer="setup"):
+    server = [f"--servicer=mine:{servicer}", "--variant=tls"] if servicer else []
+    short = [f"--{name.replace('_', '-')}={value}" for name, value in SHORT.items()]
+    return bench("run", f"--client=mine:{client}", *server, *short, "--check", *options)
+
+
+@pytest.mark.parametrize(
+    ("client", "servicer", "error"),
+    [
+        ("asserts_at_exit", "setup", "AssertionError: a job was lost"),
+        ("works", "flushes", "OSError: the last flush failed"),
+    ],
+)
+def test_an_exception_after_yield_fails_the_check_with_its_traceback(client, servicer, error):
+    code, text = checked(client, servicer=servicer)
+    assert (code, "Traceback" in text, error in text) == (1, True, True), text
+    assert "Check failed: your code raised an exception after its load." in text
+
+
+def test_the_cancellation_of_slow_exit_code_is_no_failure():
+    assert at_rate(measure("works", servicer="mine:outlives_its_second"))
+
+
+def test_a_call_that_never_returns_is_a_failed_message_and_no_exception():
+    code, text = checked("loses")
+    assert (code, "Check failed: messages failed" in text) == (1, True), text
+    assert "Lost messages, whose calls never returned" in text
+    assert "exception" not in text
+
+
+def test_a_misspelt_subject_is_named_and_not_blamed_on_the_load():
+    code, text = checked("misspells")
+    assert (code > 0, "NoHandler" in text, "gte" in text) == (True, True, True), text
+    assert "less load" not in text
+
+
+def test_a_call_that_swallows_its_cancellation_is_shown_where_it_waits():
+    with pytest.raises(ClientError, match=r"(?s)ignored its cancellation.*asyncio.sleep\(60\)"):
+        measure("swallows_its_cancellation")
+
+
+def test_a_target_that_answers_no_call_has_figures_but_the_check_cannot_tell(shop):
+    code, text = checked("sends_nothing_known", f"--target=shop={shop[1]}", servicer=None)
+    assert (code, "Page: " in text) == (3, True), text
+    assert "No call to shop was answered or acknowledged" in text
+    assert "No message failed" not in text
+
+
+def test_each_size_has_a_client_and_a_server_of_its_own():
+    runs = measure("sized", servicer="mine:counts", sizes="16,4KiB", blocks=2, seconds=0.2)
+    rows = at_rate(runs)
+    assert [(row["payload_bytes"], row["failed"]) for row in rows] == [(16, 0), (4096, 0)]
+    for window in runs.run.windows:
+        if window["variant"] == "tls" and window["count"]:
+            assert window["workload"] == f"custom-{window['bytes'] // window['count']}"
+    assert {path.name for path in Path().glob("size-*")} == {"size-16", "size-4096"}
+    assert "calls of mine:sized, 16 B to 4 KiB" in str(ztransport_bench.answer(runs))
+
+
+@pytest.mark.parametrize(("given", "sent"), [(None, 7), (64, 64)])
+def test_a_clients_default_size_holds_unless_one_is_given(given, sent):
+    (row,) = at_rate(measure("sized", servicer="mine:counts", size=given))
+    assert (row["payload_bytes"], Path(f"size-{sent}").exists()) == (given, True)
+
+
+def test_a_size_is_refused_for_a_client_that_cannot_take_it():
+    with pytest.raises(ClientError, match="has no parameter `size`"):
+        measure("works", size=64)
 
 
 @pytest.mark.parametrize("pattern", ["request", "cluster"])
@@ -390,7 +512,8 @@ def test_a_process_that_ends_spoils_its_window_and_a_named_one_all_later_ones():
     ("settings", "error"),
     [
         ({"client": "mine:works"}, "give --servicer or --target"),
-        ({"client": "mine:works", "servicer": "mine:setup", "size": 8}, "takes no --size"),
+        ({"client": "mine:works", "servicer": "mine:setup", "payload": b"a"}, "no --payload"),
+        ({"client": "mine:works", "servicer": "mine:setup", "sizes": [8, b"a"]}, "not files"),
         ({"client": "mine:works", "servicer": "mine:setup", "pattern": "publish"}, "choose among"),
         ({"client": "mine:works", "target": "a=zt://[::1]:1?cluster=a&metadata.a=b"}, "metadata"),
         ({"target": "a=zt://[::1]:1?cluster=a&pid=web"}, "must be process ids"),

@@ -35,7 +35,7 @@ def payload_bytes(manifest: Record, workload: str) -> int | None:
         return preset.payload_bytes
     description = workload_description(manifest, workload)
     size: int | None = description.get("payload_bytes")
-    # The sizes of a payload function's bodies, and of a client's messages, are recorded as 0.
+    # The sizes of a payload function's bodies, and those that a client chooses, are recorded as 0.
     if size == 0 and (description.get("bodies_sha256") or description.get("client")):
         return None
     return size

@@ -39,22 +39,26 @@ def blocks(profile: Profile, places: Iterable[Place]) -> list[list[Place]]:
         if not generations or profile.restarts_at(block[0].block):
             generations.append([])
         generations[-1] += block
-    return [_sort_by_load(generation, profile.rates) for generation in generations]
+    return [_sort_by_load(generation, profile) for generation in generations]
 
 
 def join_groups(profile: Profile, first: list[Place], second: list[Place]) -> list[Place]:
     """Return one group in place of two, for processes that serve both."""
-    return _sort_by_load([*first, *second], profile.rates)
+    return _sort_by_load([*first, *second], profile)
 
 
-def _sort_by_load(places: Sequence[Place], stated_rates: Sequence[float]) -> list[Place]:
+def _sort_by_load(places: Sequence[Place], profile: Profile) -> list[Place]:
     """Put the user's rates first, then the other rates, then the closed loop, and renumber them.
 
-    Even a lighter load must not come first, because a pause that it met would not be judged.
+    Even a lighter load must not come first, because a pause that it met would not be judged. If each
+    size has its own processes, the loads of one size stay together.
     """
+    has_own_processes = profile.starts_per_generation > 1
 
-    def rank(place: Place) -> tuple[bool, float]:
-        return place.cell.rate not in stated_rates, place.cell.rate or math.inf
+    def rank(place: Place) -> tuple[int, bool, float]:
+        cell = place.cell
+        start = profile.workloads.index(cell.workload) if has_own_processes else 0
+        return start, cell.rate not in profile.rates, cell.rate or math.inf
 
     next_orders: dict[int, int] = {}
     for place in places:

@@ -76,6 +76,7 @@ class Pacing:
         self._start_s = profile.start_s * len(profile.variants)
         if profile.custom and profile.custom.handler:  # Slow start-ups overlap at best.
             self._start_s += profile.custom.handler.start_s
+        self._start_s *= profile.starts_per_generation
         self._restart_s = self._start_s
         self._planned_s = sum(map(self._expected_s, chain(*blocks)))
         self._left_s = self._planned_s
@@ -149,7 +150,7 @@ class Pacing:
 
     def restarted(self, seconds: float) -> None:
         """Note a restart of all processes."""
-        self._restart_s = seconds
+        self._restart_s = seconds * self._profile.starts_per_generation
         self._seen.clear()
 
     def measured(self, place: Place, seconds: float) -> None:

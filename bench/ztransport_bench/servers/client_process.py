@@ -7,6 +7,7 @@ and "failed" before the process ends. A request of null ends it in good order.
 from __future__ import annotations
 
 import gc
+import inspect
 import itertools
 import json
 import logging
@@ -37,6 +38,11 @@ from ztransport_bench.servers import (
 )
 from ztransport_bench.servers.client_answers import Answers
 from ztransport_bench.servers.client_window import NO_CALL, SECOND_NS, Caller, Window
+
+NO_SIZE = (
+    "it has no parameter `size` for the bytes of --size or --sizes: define it as "
+    "client(node, connect, size), or leave that option out"
+)
 
 Spec = dict[str, Any]
 Reply = Callable[[object], None]
@@ -108,6 +114,7 @@ class _Process:
 
     async def _serve(self) -> None:
         spec = json.loads(await self._read_line())
+        setup = self._with_size(spec["payload_bytes"])
         async with zt.open_node(
             None,
             cluster=spec["cluster"],
@@ -118,8 +125,19 @@ class _Process:
             arguments = self._node, partial(self._connect, spec)
             measure = partial(self._measure_windows, spec)
             await servicer_host.host_with(
-                self._setup, arguments, self._watchdog, measure, self._report_error
+                setup, arguments, self._watchdog, measure, self._report_error
             )
+
+    def _with_size(self, size: int) -> Callable[..., Any]:
+        """Bind the client's parameter `size`. Its default holds unless the user chose a size."""
+        parameter = inspect.signature(self._setup).parameters.get("size")
+        if parameter is None:
+            if self._handler.needs_size:
+                raise BenchError(NO_SIZE)
+            return self._setup
+        if self._handler.needs_size or parameter.default is parameter.empty:
+            return partial(self._setup, size=size)
+        return self._setup
 
     async def _connect(self, spec: Spec) -> zt.Peer:
         """Open a new connection over the variant."""

@@ -91,6 +91,8 @@ class Session:
         """Receives a variant's name, and the calls of the user's client that a window has lost."""
         self._loaded = set[Variant]()
         """The variants whose processes have had a window. Exit code may need one to work."""
+        self.workloads = set[str]()
+        """The workloads with which the running clients of the user have made calls."""
         self._shown_errors = set[str]()
         self.hops: dict[str, object] = {}
         self.cluster_hops: dict[str, list[dict[str, object]]] = {}
@@ -353,6 +355,7 @@ class Session:
         """Stop all processes, and begin a generation that has only the load generators."""
         self.finish()
         self.generation = generation
+        self.workloads = set()
         self._open_references = set()
         self.start_s = 0.0
         for agent in self.hosts.all:
@@ -505,6 +508,8 @@ class Session:
             self._open_references.add(spec.variant)
             self._start(spec.variant)
         self._loaded.add(spec.variant)
+        if spec.work.client:
+            self.workloads.add(spec.work.name)
         measured = None
         failures = []
         try:
