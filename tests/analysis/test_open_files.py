@@ -5,7 +5,8 @@ import pytest
 from ztransport_bench.host import environment
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.job import Job
-from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.run import open_files
 
 PROXY = {"variant": "proxy-tls:nginx"}

@@ -3,7 +3,9 @@
 import pytest
 
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.plan.settings import Settings, profile_of, read
+from ztransport_bench.plan.config_file import read
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 
 READ = {
     "size": lambda profile: profile.custom.payload_bytes,

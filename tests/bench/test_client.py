@@ -15,7 +15,9 @@ from tests.support.bench_results import result_of
 from ztransport_bench.host.cpu import Spent
 from ztransport_bench.host.errors import BenchError, ClientError, HandlerError
 from ztransport_bench.plan import targets, variants
-from ztransport_bench.plan.settings import Settings, profile_of, read
+from ztransport_bench.plan.config_file import read
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.report import answer, check_line
 from ztransport_bench.run.window_record import list_faults
 from ztransport_bench.servers import client_code

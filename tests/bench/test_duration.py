@@ -5,7 +5,7 @@ import pytest
 from ztransport_bench import BenchError, load, measure
 from ztransport_bench.cli import commands
 from ztransport_bench.job import Job
-from ztransport_bench.plan.settings import read
+from ztransport_bench.plan.config_file import read
 
 SETTINGS = """
 duration = "30s"

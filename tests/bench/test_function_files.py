@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 import ztransport_bench
-from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.testbed.hosts import Hosts
 
 CODE = """

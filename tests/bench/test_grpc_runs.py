@@ -20,7 +20,8 @@ from ztransport.grpc import Status
 from ztransport_bench import proxies
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import variants, workloads
-from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.proxies import Tool, nginx
 from ztransport_bench.record import open_run, statuses
 from ztransport_bench.run import calibration

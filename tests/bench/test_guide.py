@@ -16,7 +16,8 @@ import pytest
 import ztransport_bench
 from tests.support.pages import BLOCK
 from tests.support.tree import ROOT
-from ztransport_bench.plan.settings import profile_of, read
+from ztransport_bench.plan.config_file import read
+from ztransport_bench.plan.planning import profile_of
 from ztransport_bench.testbed.hosts import Hosts
 
 BLOCKS = BLOCK.findall((ROOT / "docs/guide/benchmark.md").read_text(encoding="utf-8"))

@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from ztransport_bench.cli.commands import MISTAKE, PROGRAMS, main
-from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 
 NAMES = {field.name for field in dataclasses.fields(Settings)} - {"base", "client_base"}
 FLAGS = {f"--{name.replace('_', '-')}" for name in NAMES}

@@ -3,7 +3,8 @@
 import pytest
 
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.testbed.hosts import Hosts
 
 CODE = """

@@ -14,7 +14,8 @@ from ztransport_bench import measure, results
 from ztransport_bench.cli import doctor
 from ztransport_bench.host import priority
 from ztransport_bench.host.processes import Role
-from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.run import manifest
 from ztransport_bench.run.blocks import Cell, Place
 from ztransport_bench.run.calibration import Calibration

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from ztransport_bench.job import Job
-from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.pytest_plugin import Cell, Cost
 from ztransport_bench.run import calibration
 

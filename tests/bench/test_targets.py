@@ -24,7 +24,7 @@ from ztransport_bench import proxies
 from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.job import Job
-from ztransport_bench.plan import settings, targets
+from ztransport_bench.plan import planning, settings, targets
 from ztransport_bench.proxies import KINDS, Leg, Proxy, nginx
 from ztransport_bench.report import budget
 from ztransport_bench.testbed.session import TARGET_CALLS
@@ -262,4 +262,4 @@ def test_a_bad_second_target_is_the_only_output_and_stops_the_run_before_any_loa
 def test_settings_that_do_not_apply_to_an_external_target_server_are_rejected(given, pattern):
     base = settings.Settings(target="a=zt://127.0.0.1:1?cluster=c", rate=100)
     with pytest.raises(BenchError, match=pattern):
-        settings.profile_of(base.changed(given))
+        planning.profile_of(base.changed(given))

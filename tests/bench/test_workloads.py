@@ -11,7 +11,8 @@ import pytest
 from ztransport_bench.cli import listing
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import options, variants, workloads
-from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.plan.planning import profile_of
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.proxies import KINDS, Tool
 from ztransport_bench.run import blocks, calibration
 

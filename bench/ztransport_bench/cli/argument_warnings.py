@@ -11,7 +11,7 @@ import typer
 
 from ztransport.cli._help import GroupedCommand
 from ztransport.cli._terminal import printable
-from ztransport_bench.plan.settings import NOT_WITH_SIZES
+from ztransport_bench.plan.planning import NOT_WITH_SIZES
 
 NUMBERS = ("BYTES", "COUNT", "RATE")
 """The metavars of the options in which a comma separates thousands."""

@@ -36,8 +36,10 @@ from ztransport_bench.cli.options import (
 from ztransport_bench.host.errors import BenchError, InvalidMeasurement
 from ztransport_bench.host.progress import Progress
 from ztransport_bench.plan import quantities, targets
+from ztransport_bench.plan.config_file import read
 from ztransport_bench.plan.option_help import FILES
-from ztransport_bench.plan.settings import Settings, budget, read
+from ztransport_bench.plan.quantities import budget
+from ztransport_bench.plan.settings import Settings
 from ztransport_bench.report import answer, before_after, check_line, compare, export, provisional
 from ztransport_bench.report.format.markdown import grid_text
 from ztransport_bench.report.verbose import details

@@ -79,3 +79,8 @@ def _existing_file(name: str | Path, folder: Path) -> Path | None:
         if (path := folder / Path(name).expanduser()).is_file():
             return path
     return None
+
+
+def shown_item(size: int, file: str | None) -> str:
+    """Format an item of `--sizes`: its size, after the name of its file if it has one."""
+    return f"{file} ({quantities.shown_size(size)})" if file else quantities.shown_size(size)

@@ -50,8 +50,8 @@ def join_groups(profile: Profile, first: list[Place], second: list[Place]) -> li
 def _sort_by_load(places: Sequence[Place], profile: Profile) -> list[Place]:
     """Put the user's rates first, then the other rates, then the closed loop, and renumber them.
 
-    Even a lighter load must not come first, because a pause that it met would not be judged. If each
-    size has its own processes, the loads of one size stay together.
+    Even a lighter load must not come first, because a pause that it met would not be judged. If
+    each size has its own processes, the loads of one size stay together.
     """
     has_own_processes = profile.starts_per_generation > 1
 

@@ -17,8 +17,7 @@ from typing import Any
 
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import payloads
-from ztransport_bench.plan.handler import Handler
-from ztransport_bench.plan.settings import TIMESTAMP_BYTES
+from ztransport_bench.plan.handler import TIMESTAMP_BYTES, Handler
 from ztransport_bench.servers import user_code
 
 __all__ = ["main"]

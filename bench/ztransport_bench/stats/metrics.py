@@ -9,7 +9,7 @@ from statistics import fmean, median
 from typing import Any
 
 from ztransport_bench.host.placement import ON_CLIENT, ROLES
-from ztransport_bench.plan.settings import is_custom
+from ztransport_bench.plan.workloads import is_custom
 from ztransport_bench.record import Record, histograms, processors, validity
 from ztransport_bench.record.scenario import Scenario, scenario_of
 from ztransport_bench.record.window import Window

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ztransport_bench.plan.settings import is_custom
+from ztransport_bench.plan.workloads import is_custom
 from ztransport_bench.stats.statistics import Scene
 
 IN_FLIGHT = re.compile(r", ((?:up to )?[\d,]+ in flight)")

@@ -22,9 +22,8 @@ from ztransport_bench.host.processes import (
     python_command,
     scratch_folder,
 )
-from ztransport_bench.plan.handler import Handler
+from ztransport_bench.plan.handler import TIMESTAMP_BYTES, Handler
 from ztransport_bench.plan.payloads import Bodies
-from ztransport_bench.plan.settings import TIMESTAMP_BYTES
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.proxies import Ports

@@ -9,7 +9,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, NullLocator
 
-from ztransport_bench.plan.settings import shown_size
+from ztransport_bench.plan.quantities import shown_size
 from ztransport_bench.report.charts import plots, style
 from ztransport_bench.report.format import words
 from ztransport_bench.report.text import size_tables

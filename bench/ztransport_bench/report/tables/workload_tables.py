@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from ztransport_bench.plan.settings import is_custom
 from ztransport_bench.plan.variants import GATEWAY_TLS
+from ztransport_bench.plan.workloads import is_custom
 from ztransport_bench.report.format import words
 from ztransport_bench.stats import metrics, scene_names
 from ztransport_bench.stats import statistics as st

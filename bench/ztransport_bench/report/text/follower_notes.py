@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from ztransport_bench.plan.settings import shown_size
+from ztransport_bench.plan.quantities import shown_size
 from ztransport_bench.plan.variants import Hop, Variant
 from ztransport_bench.record import recorded_cores
 from ztransport_bench.report.format import words

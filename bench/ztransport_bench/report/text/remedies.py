@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ztransport_bench.plan.settings import CUSTOM
+from ztransport_bench.plan.workloads import CUSTOM
 from ztransport_bench.record import Record
 from ztransport_bench.record.scenario import scenario_of
 

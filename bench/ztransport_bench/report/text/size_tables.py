@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby, pairwise
 
-from ztransport_bench.plan.settings import shown_item
+from ztransport_bench.plan.sizes_option import shown_item
 from ztransport_bench.plan.variants import TWINS
 from ztransport_bench.report.format import words
 from ztransport_bench.report.tables import summary_tables
