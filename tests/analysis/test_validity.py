@@ -189,6 +189,6 @@ def test_cpu_time_is_summed_over_hosts_and_utilisation_is_that_of_the_busiest_ho
 def test_late_sends_in_an_overload_are_no_sign_of_other_work_on_the_machine() -> None:
     late = Window.of(window("tls", reasons=["generator-bound: send delay p99 9.6 ms > 2 ms"]))
     assert validity.is_disturbed(late)
-    assert not validity.is_disturbed(late, is_overloaded=True)
+    assert not validity.is_disturbed(late, ignores_late_sends=True)
     stolen = late.changed(reasons=[*late.reasons, "steal: 9 %"])
-    assert validity.is_disturbed(stolen, is_overloaded=True)
+    assert validity.is_disturbed(stolen, ignores_late_sends=True)

@@ -244,7 +244,7 @@ def _classify(change: Change, among: Sequence[Change]) -> str | None:
 def _was_busy(runs: Sequence[Run]) -> bool:
     """Whether other work took the cores in many windows. Slow code cannot cause that by itself."""
     windows = [window for run in runs for window in st.measured(run)]
-    disturbed = sum(validity.is_disturbed(window, is_overloaded=True) for window in windows)
+    disturbed = sum(validity.is_disturbed(window, ignores_late_sends=True) for window in windows)
     return disturbed > coverage.DISTURBED_SHARE_MAX * len(windows)
 
 

@@ -83,12 +83,13 @@ def is_of_the_machine(reasons: Sequence[str]) -> bool:
     return _kinds(reasons) <= OF_THE_MACHINE
 
 
-def is_disturbed(window: Window, *, is_overloaded: bool = False) -> bool:
+def is_disturbed(window: Window, *, ignores_late_sends: bool = False) -> bool:
     """Whether other work on the machine disturbed a recorded measurement window.
 
-    An overload delays the load generator's sends too, so late sends are then no sign of other work.
+    Late sends count as a sign of other work, unless the caller knows another cause for them, such
+    as an overload or a slow client.
     """
-    disturbances = OF_OTHER_WORK if is_overloaded else OF_THE_MACHINE
+    disturbances = OF_OTHER_WORK if ignores_late_sends else OF_THE_MACHINE
     return bool(_kinds(window.reasons) & disturbances)
 
 

@@ -68,8 +68,10 @@ RESOLVED = "resolved"
 NOT_RESOLVED = "not resolved"
 TOO_FEW = "too few blocks"
 
-T_975 = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228)
-"""The 97.5 % quantile of Student's t, for 1 to 10 degrees of freedom."""
+_TAIL = 0.025
+"""The probability beyond each end of a 95 % interval."""
+_T_975 = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201)
+"""The 97.5 % quantile of Student's t, for 1 to 11 degrees of freedom."""
 
 Floats = npt.NDArray[np.float64]
 
@@ -337,23 +339,22 @@ def _small_sample_factor(generations: int) -> float:
     return math.sqrt(generations / (generations - 1))
 
 
-def _student_t(freedom: int) -> float:
-    """Return the 97.5 % quantile of Student's t for these degrees of freedom.
+def _student_t(freedom: int, tail: float = _TAIL) -> float:
+    """Return the value that Student's t exceeds with the probability `tail`.
 
-    Beyond the table `T_975`, a Cornish-Fisher expansion approximates it within 0.02 %.
+    Outside the table `_T_975`, a Cornish-Fisher expansion turns the normal quantile into that of t.
+    The expansion is too low for a small tail with one or two degrees of freedom.
     """
-    if freedom <= len(T_975):
-        return T_975[freedom - 1]
-    return 1.96 + 2.3723 / freedom + 2.8225 / freedom**2 + 2.556 / freedom**3
+    if tail == _TAIL and freedom <= len(_T_975):
+        return _T_975[freedom - 1]
+    z = NormalDist().inv_cdf(1 - tail)
+    return z + (z**3 + z) / 4 / freedom + (5 * z**5 + 16 * z**3 + 3 * z) / 96 / freedom**2
 
 
-def widening(one: Estimate, among: int) -> float:
+def widening(ratio: Estimate, among: int) -> float:
     """Return the factor that widens an interval for being one `among` many (Bonferroni)."""
-    z = NormalDist().inv_cdf(1 - 0.025 / among)
-    freedom = max(1, one.generations - 1)
-    # A Cornish-Fisher expansion turns the normal quantile into that of Student's t.
-    t = z + (z**3 + z) / 4 / freedom + (5 * z**5 + 16 * z**3 + 3 * z) / 96 / freedom**2
-    return max(1.0, t / _student_t(freedom))
+    freedom = max(1, ratio.generations - 1)
+    return max(1.0, _student_t(freedom, _TAIL / among) / _student_t(freedom))
 
 
 def _with_interval(value: float, error: float, blocks: int, generations: int) -> Estimate:

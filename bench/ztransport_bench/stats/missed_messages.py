@@ -111,7 +111,7 @@ def is_starved(window: Window) -> bool:
     busy_s_per_message = window.server_busy_share * window.seconds / window.sent
     needed_share = busy_s_per_message * window.rate
     could_carry = needed_share < validity.SATURATED_SHARE
-    return could_carry and validity.is_disturbed(window, is_overloaded=True)
+    return could_carry and validity.is_disturbed(window, ignores_late_sends=True)
 
 
 def p99_us(short: Windows, sustained: Windows, least_us: float) -> float:

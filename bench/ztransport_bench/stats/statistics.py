@@ -592,7 +592,7 @@ def _is_disturbed(window: Window, manifest: Record, scenario: Scenario) -> bool:
     explains_late_sends = bool(scenario.client)
     if scenario.ladder and window.rate_asked and window.count:
         explains_late_sends |= metrics.is_overloaded([window], manifest)
-    return validity.is_disturbed(window, is_overloaded=explains_late_sends)
+    return validity.is_disturbed(window, ignores_late_sends=explains_late_sends)
 
 
 def _count_usable_blocks(

@@ -82,11 +82,7 @@ class Followers:
         if between:
             facts["between_cpu_s"] = [round(seconds, 6) for seconds in between.followers_s]
         if spec.is_sustained and spec.work.handler:
-            working = self.agent.working_brokers(spec.variant)
-            facts["still_working"] = working
-            # Earlier releases blame the brokers in "behind", and refuse a 0 there. If broker 0
-            # works on too, it may be the one that lags.
-            facts["behind"] = [] if 0 in working else working
+            facts["still_working"] = self.agent.working_brokers(spec.variant)
         return facts
 
 
