@@ -21,7 +21,7 @@ At one rate:
 For capacity:
 
 7. A candidate is ruled out if it does not work, or clearly carries less than another
-   (`capacity_rules`).
+   (`capacity_rules`). A target that has answered no call is inconclusive, as it is at one rate.
 8. Of those that remain, one is chosen as in rule 6.
 9. Noise promotes no variant. If a cheaper candidate passed no rate, but perhaps by chance, nothing
    is chosen.
@@ -234,7 +234,8 @@ def _decide_by_capacity(summary: Summary, sweep: Sweep) -> Judged:
     """Recommend the cheapest of the variants that carry the most."""
     trials = rate_trials.judge_variants(summary, sweep)
     capacities = capacity_rules.judge_capacities(sweep, trials)
-    candidates = sweep.candidates(list(capacities))
+    unanswered = dict.fromkeys(summary._unanswered, Reason(terms.NO_ANSWER))
+    candidates = [name for name in sweep.candidates(list(capacities)) if name not in unanswered]
 
     # Rule 7: a candidate that does not work, or that clearly carries less, is ruled out.
     ruled_out = capacity_rules.ruled_out(sweep, {name: trials[name] for name in candidates})
@@ -271,7 +272,7 @@ def _decide_by_capacity(summary: Summary, sweep: Sweep) -> Judged:
     return Judged(
         recommended=tuple(best),
         ruled_out=_Frozen(ruled_out),
-        inconclusive=_Frozen(unsure),
+        inconclusive=_Frozen(unsure | unanswered),
         capacity=_Frozen(capacities),
         sustained_rate=trials[best[0]].sustained_rate if best else None,
         evidence=evidence,

@@ -137,11 +137,7 @@ def _divide_candidates(summary: Summary, judged: Judged) -> Division:
     for name, reason in list(failed.items()):
         if reason.cause == terms.GENERATOR_BEHIND:
             unsure[name] = failed.pop(name)
-    # Without an answer, the client has timed only its own queue.
-    for name in summary._unanswered:
-        failed.pop(name, None)
-        unsure[name] = Reason(terms.NO_ANSWER)
-    return Division([name for name in passed if name not in summary._unanswered], failed, unsure)
+    return Division(passed, failed, unsure)
 
 
 def _read_decision(judged: Judged, names: list[str]) -> Division:

@@ -6,8 +6,9 @@ Each variant gets a `Point`. Stronger evidence overrules weaker, so these apply 
    budget only if the whole interval of their p99 does.
 2. The staircase of a search for capacity.
 3. Sustained load.
-4. A crash, or lost messages.
-5. Another variant's sustained load: unless it passed, short windows alone prove nothing.
+4. A target that has answered no call. Its client has timed only its own queue.
+5. A crash, or lost messages.
+6. Another variant's sustained load: unless it passed, short windows alone prove nothing.
 """
 
 from __future__ import annotations
@@ -82,6 +83,8 @@ def at_rate(
         point = replace(point, short_p99_us=(point.p99_us, point.p99_high_us))
         point = _apply_staircase(sweep, point, trials, rate)
         point = _apply_sustained_load(point, trials, rate)
+        if name in summary._unanswered:
+            point = _with_doubt(point, terms.NO_ANSWER)
         if breakage:
             point = _with_fault(point, breakage)
         points.append(point)
