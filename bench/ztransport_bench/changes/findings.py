@@ -56,7 +56,7 @@ class Verdict:
     other_rates: Sequence[Sequence[Side]]
     """The closed loops that are judged in place of a rate which the runs do not share."""
     blind_spots: Sequence[str]
-    """What else keeps the comparison from passing."""
+    """The other causes that keep the comparison from passing, as `blind_spots` names them."""
 
     @property
     def result(self) -> str:
@@ -70,7 +70,7 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Conclusion:
-    """What a change did: dearer, cheaper, tie or inconclusive, and the figure that shows it."""
+    """The verdict on a change (dearer, cheaper, tie or inconclusive), and its deciding figure."""
 
     cost: str
     change: Change | None
@@ -78,5 +78,5 @@ class Conclusion:
 
     @property
     def excuses_loss(self) -> bool:
-        """Whether something else than the change can explain a loss."""
+        """Whether a cause other than the change can explain a loss."""
         return self.cost == intervals.INCONCLUSIVE and self.doubt is not None

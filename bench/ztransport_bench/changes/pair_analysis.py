@@ -153,7 +153,7 @@ def _with_work_between(run: Run, variant: str) -> Iterator[Window]:
     Some of that work is for the messages of the window's warm-up, which are not counted.
     """
     sent_per_counted = 1 + run.manifest["pair"]["warm_up_share"]
-    # A window records the work that came before it. Nothing is known after the last.
+    # A window records the idle work before it, so no work after the last window is known.
     windows = _variant_windows(run, variant)
     for window, following in zip_longest(windows, windows[1:]):
         later_us = 1e6 * _between_s(following) / sent_per_counted / max(1, window.count)
@@ -224,7 +224,7 @@ def _find_leading_change(changes: Sequence[Change]) -> tuple[str, Change | None]
 
 
 def _classify(change: Change, among: Sequence[Change]) -> str | None:
-    """Call a change dearer, cheaper, a tie or inconclusive; None if it has no say.
+    """Call a change dearer, cheaper, a tie or inconclusive; None if it does not decide.
 
     Latency and throughput are noisier than CPU time, so only a clear difference in them counts.
     """

@@ -26,7 +26,7 @@ class Pair:
 
     @cached_property
     def conclusion(self) -> Conclusion:
-        """What the change did."""
+        """The verdict on the change."""
         return pair_analysis.conclude(self.runs, self.changes)
 
     @cached_property

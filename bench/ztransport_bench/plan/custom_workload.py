@@ -148,7 +148,7 @@ def _client_workload(
         window_is_fixed=in_flight is not None,
         handler=None if endpoints else _parse_handler(settings, publishes=False),
         client=client,
-        method=handlers.PROBE,  # The servicer's own trial calls only that echo.
+        method=handlers.PROBE,  # The trial of the servicer calls only the built-in echo.
         brokers=brokers,
     )
 

@@ -19,7 +19,7 @@ class Between(NamedTuple):
 
 
 class Followers(NamedTuple):
-    """What all brokers but the first did."""
+    """The CPU time and state of the followers, which are all brokers but the first."""
 
     cpu_us: Sequence[float]
     between_cpu_s: Sequence[float]
@@ -43,7 +43,7 @@ class Window:
     stored: Record = field(repr=False, compare=False)
     """The whole line, with any members that this release does not know."""
 
-    # Its place in the run.
+    # These members locate the window in the run.
     block: int
     round: int = 0
     order: int
@@ -55,7 +55,7 @@ class Window:
     staircase: bool = False
     """Whether this is a step of the search for capacity."""
 
-    # What was asked.
+    # These members describe the load that was requested.
     load: Literal["open", "closed"]
     rate_asked: float | None
     in_flight: int | None = None
@@ -63,7 +63,7 @@ class Window:
     seconds_planned: float = 0
     high_priority: bool = False
 
-    # What became of the messages.
+    # These members count the outcomes of the messages.
     seconds: float
     count: int
     sent: int
@@ -81,7 +81,7 @@ class Window:
     valid: bool
     reasons: Sequence[str]
 
-    # What the processes and the machine did.
+    # These members describe the processes and the machine.
     cpu_us: Mapping[str, float | None]
     between: Between | None = None
     followers: Followers | None = None
@@ -102,9 +102,9 @@ class Window:
         if followers := members.get("followers"):
             members["followers"] = _read_followers(followers)
         if seconds := members.get("per_second"):
-            members["per_second"] = [Second(*map(one.get, Second._fields)) for one in seconds]
+            members["per_second"] = [Second(*map(second.get, Second._fields)) for second in seconds]
         if continuations := members.get("continuations"):
-            members["continuations"] = [cls.of(one) for one in continuations]
+            members["continuations"] = [cls.of(window) for window in continuations]
         return cls(stored=stored, **members)
 
     @property

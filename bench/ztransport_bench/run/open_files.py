@@ -8,7 +8,7 @@ from ztransport_bench.plan.workloads import Profile, Workload
 from ztransport_bench.proxies.model import SPARE_DESCRIPTORS
 
 SPARE_CONNECTIONS = 16
-"""Besides the workload's own, those of probes, captures and other brokers."""
+"""The connections of probes, captures and other brokers, which add to the workload's."""
 
 
 def require_enough(profile: Profile, limit: int) -> None:

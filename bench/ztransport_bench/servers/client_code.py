@@ -28,7 +28,7 @@ def fingerprint(function: Callable[..., Any], module: str) -> str:
     """Hash the client's source, with that of the user's functions and constants that it names."""
     texts = []
     for part in _parts(function, module):
-        if type(part) is bytes and not part.isascii():  # It is often random, as of `os.urandom`.
+        if type(part) is bytes and not part.isascii():  # Such bytes are often random.
             texts.append(f"{len(part)} bytes")
         elif type(part) in _PLAIN:
             texts.append(repr(part))
@@ -40,7 +40,7 @@ def fingerprint(function: Callable[..., Any], module: str) -> str:
 def _parts(function: object, module: str) -> Iterator[Any]:
     """Yield a function, and all that it refers to through the user's code."""
     pending = [function]
-    seen = {}  # It holds the parts, so that their ids stay unique.
+    seen = {}  # The values keep the parts alive, so that their ids stay unique.
     while pending:
         part = pending.pop()
         if type(part) in _PLAIN:  # Equal constants may be one object.
@@ -102,7 +102,7 @@ def _names(code: CodeType) -> Iterator[str]:
 
 
 def _source(function: FunctionType) -> str:
-    """A function from a notebook's cell has no file, and `inspect` would read another one."""
+    """Return a function's source, or its bytecode if it is from a notebook and has no file."""
     code = function.__code__
     return inspect.getsource(code) if Path(code.co_filename).is_file() else _bytecode(code)
 

@@ -1,4 +1,4 @@
-"""What the load of the user's client needs of an event loop: tasks, input and a precise timer."""
+"""Gives the user's client tasks, input and a precise timer, under Trio or asyncio."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def _asyncio_tasks(on_ignored: Callable[[], None]) -> AsyncIterator[Start]
         finally:
             for task in running:
                 task.cancel()
-            if running:  # Its timer keeps the task alive.
+            if running:  # The timer of its sleep keeps the watching task alive.
                 watch = _watch_cancelled(running.__len__, asyncio.sleep, on_ignored)
                 asyncio.create_task(watch)  # noqa: RUF006
 

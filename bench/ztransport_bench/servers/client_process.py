@@ -1,7 +1,7 @@
 """The process that runs the user's client as the load of one variant.
 
 It speaks the load generator's protocol, with two more events: "started" once the client is set up,
-and "failed" before the process ends. A request of null ends it in good order.
+and "failed" before the process ends. A request of null shuts it down gracefully.
 """
 
 from __future__ import annotations
@@ -84,14 +84,14 @@ class _Process:
             self._loop = handler.loop or client_code.guess_loop(
                 self._setup, handler.module, imported
             )
-            # A trial's hash is taken before the client runs, and changes its variables.
+            # The hash is taken before the client runs, because running may change its variables.
             self._own_code = handler.own_code or client_code.fingerprint(
                 self._setup, handler.module
             )
             logging.getLogger("ztransport").addHandler(_LoggedErrors(self._report_error))
             node_server.run_under(self._loop, self._serve)
         except BaseException as error:
-            self._report_error(next(servicer_host.leaves(error)))
+            self._report_error(next(servicer_host.flatten(error)))
 
     def _report_error(self, error: BaseException) -> None:
         if isinstance(error, BenchError):
@@ -237,7 +237,7 @@ def _tls_of(spec: Spec) -> zt.TLSConfig | None:
     if spec["secured"] == PLAIN:
         return None
     is_mutual = spec["secured"] == MTLS
-    # A target's lists are empty, because it makes its own choice.
+    # These lists are empty for a target, which chooses its own TLS parameters.
     choices: dict[str, Any] = {
         "groups": tuple(spec.get("groups", [NEGOTIATED["group"]])),
         "cipher_suites": tuple(spec["cipher_suites"]),

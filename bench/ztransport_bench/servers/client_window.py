@@ -47,14 +47,15 @@ LOST_NS = UNANSWERED_NS // 2
 """The last calls are lost if none has ended for this long, and no request awaits a reply."""
 LOST_AGAIN_NS = SECOND_NS // 5
 LOST_AGAIN_FACTOR = 4
-"""After a loss, the check fails anyway. So that the run does not take hours, later windows wait
-only that long, or this many times as long as the slowest call took.
+"""After the first lost call, a window waits only `LOST_AGAIN_NS` for its last calls, or this many
+times as long as the slowest call took. The check has failed by then, and a full wait in every
+window would make the run take hours.
 """
 
 
 @dataclass(slots=True)
 class Caller:
-    """What all windows of a process share."""
+    """The user's `call`, with the state that all windows of a process share."""
 
     call: Callable[[int], object]
     numbers: Iterator[int]
@@ -67,8 +68,8 @@ class Caller:
     has_lost: bool
 
     @property
-    def patience_ns(self) -> int:
-        """The silence after which a window's last calls are lost."""
+    def lost_after_ns(self) -> int:
+        """The time without a completed call after which a window's last calls count as lost."""
         if not self.has_lost:
             return LOST_NS
         return min(LOST_NS, max(LOST_AGAIN_NS, LOST_AGAIN_FACTOR * self.slowest_ns))
@@ -104,7 +105,7 @@ class Window:
         runnable_s = _runnable_s()
         async with client_loops.tasks(self._report_ignored_cancellation) as start:
             await (self._pace(start, end_ns) if self._is_open else self._repeat(start, end_ns))
-            # Either measure misses something: a blocking call, or many short ones.
+            # Runnable time misses a blocking call, and overdue time misses many short calls.
             busy_ns = max((_runnable_s() - runnable_s) * SECOND_NS, self._overdue_ns)
             self._busy_share = min(1.0, busy_ns / (monotonic_ns() - self._begun_ns))
             await self._drain(start, end_ns)
@@ -184,7 +185,7 @@ class Window:
         return max(self._last_end_ns, self._drained_ns)
 
     def _are_lost(self) -> bool:
-        is_silent = monotonic_ns() - self._silent_since_ns >= self._caller.patience_ns
+        is_silent = monotonic_ns() - self._silent_since_ns >= self._caller.lost_after_ns
         return bool(self._tasks) and is_silent and not self._caller.awaits_reply()
 
     def _count_lost(self) -> None:
@@ -234,7 +235,7 @@ class Window:
     async def _time_call(self, due_ns: int) -> None:
         begun_ns = monotonic_ns()
         error = await self._attempt()
-        if self._is_over:  # It has caught its cancellation, and was counted already.
+        if self._is_over:  # The call has caught its cancellation, and is already counted.
             return
         if isinstance(error, zt.Rejected | zt.Overloaded):
             self._counts["rejected"] += 1
@@ -254,7 +255,7 @@ class Window:
                 raise BenchError(NO_CALL)  # noqa: TRY301
             await awaited
         except Exception as raised:
-            errors = list(servicer_host.leaves(raised))  # A call may have tasks of its own.
+            errors = list(servicer_host.flatten(raised))  # A call may have tasks of its own.
             if not all(isinstance(error, zt.Error) for error in errors):
                 self._raised = self._raised or raised
                 raise
@@ -265,7 +266,7 @@ class Window:
         return None
 
     def result(self) -> dict[str, Any]:
-        """Return the load generator's report of the window, but for what only the node knows."""
+        """Return the window's result in the load generator's format, without the node's part."""
         due, begun, ended = np.array(self._times_ns, np.int64).reshape(-1, 3).T
         latencies = {"response": ended - due, "service": ended - begun, "send_delay": begun - due}
         slowest_ns = int(latencies["service"].max(initial=0))

@@ -18,10 +18,10 @@ from ztransport_bench.servers import mistakes, user_code
 from ztransport_bench.servers.start_up import Watchdog
 
 END_S = 1.0
-"""How long a servicer's exit code may run. Tasks that have not ended by then are cancelled."""
+"""How long a servicer's teardown, the code after `yield`, may run before it is cancelled."""
 _PEER_IS_GONE = ("ShuttingDown", "DeadlineExceeded", "QuorumMissed")
-"""The errors of a call to a stopped peer that are no `ConnectionError`. They are not imported,
-because `--before` may run an earlier release.
+"""The errors besides `ConnectionError` that a call to a stopped peer can raise. They are matched by
+name, because `--before` may run an earlier release that lacks one.
 """
 
 Function = Callable[..., Any]
@@ -40,7 +40,7 @@ async def host(
 ) -> None:
     """Set up the server, call `ready`, and serve until SIGTERM, which ends the process.
 
-    An error of the servicer's exit code goes to `reply`. Before SIGTERM, it raises WrongServer, or
+    An error of the servicer's teardown goes to `reply`. Before SIGTERM, it raises WrongServer, or
     the error of the servicer, of one of its tasks, or of `ready`.
     """
 
@@ -70,7 +70,7 @@ async def host_with(
 ) -> NoReturn:
     """Like `host`, for a function of any arguments. `ready` gets what that returns or yields.
 
-    `on_exit_error` gets each error after SIGTERM, except the cancellation that ends the exit code.
+    `on_exit_error` gets each error after SIGTERM, except the cancellation that ends the teardown.
     """
     loop = _Asyncio() if asyncio._get_running_loop() else _Trio()
     failure = None
@@ -93,7 +93,7 @@ async def host_with(
                 logging.getLogger("ztransport").handlers.clear()
     except BaseException as error:  # `pytest.fail` and `sys.exit` raise no `Exception`.
         if is_terminated:
-            for leaf in leaves(error):
+            for leaf in flatten(error):
                 if not (loop.is_cancellation(leaf) or _is_clean_exit(leaf)):
                     on_exit_error(leaf)
         elif isinstance(error, Exception):
@@ -115,7 +115,7 @@ async def _enter(
     arguments: tuple[object, ...],
     watchdog: Watchdog,
 ) -> object:
-    """Run a servicer's start-up in any of its forms, and leave its exit code on the stack."""
+    """Run a servicer's start-up in any of its forms, and leave its teardown on the stack."""
     if inspect.isasyncgenfunction(setup):
         setup = contextlib.asynccontextmanager(setup)
     elif inspect.isgeneratorfunction(setup):
@@ -133,11 +133,11 @@ async def _enter(
     return result
 
 
-def leaves(error: BaseException) -> Iterator[BaseException]:
+def flatten(error: BaseException) -> Iterator[BaseException]:
     """Yield an error, or all that are in its exception groups."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from leaves(inner)
+            yield from flatten(inner)
     else:
         yield error
 

@@ -338,8 +338,8 @@ class Summary:
     """The sustained loads at rates that no scene has, each for one variant."""
     background_share: float = 0.0
     """The part of the user's server's CPU time that fell between windows; 0 if that is ordinary."""
-    _crowded: int = 0
-    """The windows with much load of other programs, whether or not that made them invalid."""
+    _windows_with_other_load: int = 0
+    """The number of windows with much load of other programs, whether they are valid or not."""
     _unanswered: tuple[str, ...] = ()
     """The targets that have answered or acknowledged no call."""
     _swing: float = 1.0
@@ -405,7 +405,7 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
         _sustained_loads=_with_states(sustained_loads, run.manifest),
         background_share=background_work.background_share(run.rows, run.manifest),
         _steps=staircase_steps.steps_of(run),
-        _crowded=sum(
+        _windows_with_other_load=sum(
             (window.foreign_share or 0) > validity.FOREIGN_SHARE_MAX for window in windows
         ),
         _unanswered=_list_unanswered(run.rows),
@@ -727,7 +727,7 @@ class Row:
         return mean.scaled(baseline_mean.median * ratio.median / mean.median)
 
     def _pool_windows(self, limits: Limits) -> Tail | None:
-        """Pool all windows. A p99 at high priority is to show no other program's delays."""
+        """Pool all windows. At high priority, the p99 leaves out the disturbed ones."""
         tail = tails.pool_windows(self._windows, self._manifest, limits)
         if tail is None or not all(window.high_priority for window in self._windows):
             return tail
@@ -806,7 +806,7 @@ class Row:
 
 
 def _median_memory_bytes(windows: Sequence[Window]) -> int | None:
-    """Other load changes no memory, but a window with errors may have lost a process."""
+    """Return the median memory. Disturbed windows count, but one with errors may lack a process."""
     usable = [window for window in windows if validity.counts(window, rough=True)]
     sizes = [window.server_memory_bytes for window in usable if window.server_memory_bytes]
     return median_low(sizes) if sizes else None

@@ -207,7 +207,7 @@ class Agent:
             self._clients.finish(loaded)
 
     def finish_servers(self, loaded: Collection[Variant]) -> None:
-        """Stop all processes. Raises HandlerError if the exit code of a `loaded` servicer fails."""
+        """Stop all processes. Raises HandlerError if the teardown of a `loaded` servicer fails."""
         stacks = [self.stacks[variant.key] for variant in loaded if variant.key in self.stacks]
         try:
             for stack in self.stacks.values():
@@ -220,7 +220,7 @@ class Agent:
 
     def _exit_error(self, variant: Variant, failure: str) -> HandlerError:
         work = self._site_of(variant).work
-        assert work is not None  # only the user's code has exit code
+        assert work is not None  # only the user's code has a teardown
         assert work.handler is not None
         error = HandlerError(f"{work.handler.title} failed: {failure}")
         error._is_at_exit = not variant.is_before
@@ -483,9 +483,8 @@ class Agent:
         line = spec.line(port, self.files, host)
         needs_builtin_echo = not (spec.work.handler or spec.variant.is_reference)
         if self._job and needs_builtin_echo and spec.subject == SUBJECT:
-            line["subject"] = (
-                node_server.PROBE
-            )  # The user's server has its echo under this subject.
+            # The user's server has its echo under another subject.
+            line["subject"] = node_server.PROBE
         if spec.variant.shape == EDGE and self._credentials is not None:
             metadata = dict(spec.work.metadata)
             metadata["authorization"] = self._credentials.authorization

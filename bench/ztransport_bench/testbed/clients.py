@@ -106,7 +106,7 @@ class Client(Generator):
         return self.result()
 
     def begin_to_close(self) -> None:
-        """Let the client run its exit code, or kill it in the middle of a window."""
+        """Let the client run its teardown, or kill it in the middle of a window."""
         if self.is_busy:
             self.role.abort()
         else:
@@ -114,7 +114,7 @@ class Client(Generator):
             self.role.terminate()
 
     def raise_exit_failure(self) -> None:
-        """Wait for the exit code after `begin_to_close`. Raises ClientError if it fails."""
+        """Wait for the teardown after `begin_to_close`. Raises ClientError if it fails."""
         cause = self.role.exit_failure()
         if not cause and (status := self.role.wait(0.1)) not in (None, *STOPPED):
             cause = f"it ended with status {status}"
@@ -133,7 +133,7 @@ class Clients:
         self._paths = preflight.shipped(handler, folder).paths
         self._folder = folder
         self._running: dict[str, Client] = {}
-        self._losers = set[str]()
+        self._keys_with_lost_calls = set[str]()
         """The keys of the variants whose stopped clients have had a lost call."""
 
     def of(self, variant: Variant, core: int) -> Client:
@@ -150,12 +150,12 @@ class Clients:
                 variables={VARIANT_VARIABLE: variant.side},
             )
             self._running[variant.key] = Client(
-                self._handler, role, has_lost=variant.key in self._losers
+                self._handler, role, has_lost=variant.key in self._keys_with_lost_calls
             )
         return self._running[variant.key]
 
     def tried(self, variant: Variant, core: int, line: Line) -> Handler:
-        """Try the client, and again under the other event loop if its error points to that."""
+        """Run the client's trial, and repeat it under the other loop if its error suggests that."""
         client = self.of(variant, core)
         try:
             return client.tried(line)
@@ -172,7 +172,7 @@ class Clients:
         self._stop([variant.key] if variant.key in self._running else [])
 
     def stop_busy(self) -> None:
-        """End the clients whose window was broken off."""
+        """End the clients whose window was interrupted."""
         self._stop([key for key, client in self._running.items() if client.is_busy])
 
     def stop_all(self) -> None:
@@ -180,7 +180,7 @@ class Clients:
         self._stop(list(self._running))
 
     def finish(self, loaded: Collection[Variant]) -> None:
-        """End all clients. Raises ClientError if the exit code of a `loaded` variant's fails."""
+        """End all clients. Raises ClientError if the teardown fails for a `loaded` variant."""
         self._stop(list(self._running), judged={variant.key for variant in loaded})
 
     def _stop(self, keys: list[str], judged: Collection[str] = ()) -> None:
@@ -190,7 +190,7 @@ class Clients:
                 closing.callback(client.close)
                 client.begin_to_close()
                 if client.has_lost:
-                    self._losers.add(key)
+                    self._keys_with_lost_calls.add(key)
             for key, client in clients.items():
                 if key in judged:
                     client.raise_exit_failure()

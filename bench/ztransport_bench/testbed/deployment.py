@@ -29,7 +29,7 @@ class Deployment:
         self._watched = self._roots | {pid for pid in self.tree.pids() if not is_ending(pid)}
 
     def ended(self) -> str | None:
-        """Name a process that has ended since `watch`. Without a named one, no figure is whole."""
+        """Name a process that has ended since `watch`, or one that `pid` names and that is gone."""
         ended = self._ended_roots | set(filter(is_ending, self._watched))
         self._ended_roots = ended & self._roots  # Their ids may be given to other processes.
         return f"a process of the target ended: pid {min(ended)}" if ended else None

@@ -90,7 +90,7 @@ class Session:
         self.on_lost: Callable[[str, int], None] = lambda *_: None
         """Receives a variant's name, and the calls of the user's client that a window has lost."""
         self._loaded = set[Variant]()
-        """The variants whose processes have had a window. Exit code may need one to work."""
+        """The variants that have had load. The teardown of an idle one may fail for lack of it."""
         self.workloads = set[str]()
         """The workloads with which the running clients of the user have made calls."""
         self._shown_errors = set[str]()

@@ -399,7 +399,7 @@ class Stack:
             self._stateless.pop().abort()
 
     def exit_failure(self) -> str | None:
-        """Wait for the servicers' exit code after `kill`, and return its first failure, if any."""
+        """Wait for the servicers' teardown after `kill`, and return its first failure, if any."""
         return next(filter(None, (servicer.exit_failure() for servicer in self._servicers)), None)
 
     def close(self) -> None:

@@ -421,7 +421,7 @@ class _Frozen(dict[str, T]):
         return type(self), (dict(self),)
 
 
-# For the job, which may not import the modules of rules
+# The job gets this rule from here, because it may not import the modules of rules.
 
 
 def next_sustained_rate(trials: Trials) -> float | None:

@@ -14,7 +14,7 @@ FAILED = "failed"
 ORDER = (FAILED, INCONCLUSIVE, PASSED)
 """The results, from the worst to the best."""
 
-# What an outcome can rest on.
+# An outcome has one of these causes as its basis.
 CRASH = "crash"
 LOSSES = "losses"
 EXCEPTION = "exception"

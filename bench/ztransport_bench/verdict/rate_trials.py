@@ -303,7 +303,7 @@ def _lateness(sweep: Sweep, tail: Tail) -> Reason | None:
 
 
 def _blame_client(sweep: Sweep, tail: Tail, failure: Reason | None) -> Reason | None:
-    """Put lateness down to the user's client if that had no time to spare, and the server had."""
+    """Attribute late replies to the user's client if it was saturated, and the server was not."""
     if not (sweep.client and failure and failure.cause in (OVERLOADED, terms.P99, terms.MISSED)):
         return failure
     is_full = [

@@ -72,7 +72,7 @@ def applied(settings: dict[Any, Any]) -> AbstractContextManager[None]:
 
 
 def setup_colour(variant: str) -> str:
-    """The colour of the place where a variant ends TLS, whichever proxy it uses."""
+    """The colour of the place where a variant terminates TLS, whichever proxy it uses."""
     kind, colon, _ = variant.partition(":")
     return SETUP_COLOURS.get(kind + colon, ORANGE)
 

@@ -36,7 +36,7 @@ def chart(window: Window, budget_s: float | None) -> Figure | None:
     seconds = window.per_second
     if not (window.rate_asked and any(second.p50_us for second in seconds)):
         return None
-    has_memory = any(second.memory_bytes for second in seconds)  # a target's is unknown
+    has_memory = any(second.memory_bytes for second in seconds)  # A target has no samples.
     heights = [2, 1] if has_memory else [1]
     with style.applied(plots.STYLE):
         figure = Figure((plots.WIDTH_INCHES, HEIGHT_INCHES), layout="constrained")

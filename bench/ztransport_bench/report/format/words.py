@@ -321,11 +321,11 @@ def supported_duration(us: Estimate | None, digits_max: int = 2) -> str:
     return f"{supported(us.scaled(1 / scale), digits_max)} {unit}"
 
 
-def estimate(one: Estimate | None, digits: int = 2) -> str:
+def estimate(value: Estimate | None, digits: int = 2) -> str:
     """Format an estimate with its confidence interval: "1.20 (1.10 to 1.30)"."""
-    if one is None:
+    if value is None:
         return UNKNOWN
-    return f"{one.median:.{digits}f} ({one.low:.{digits}f} to {one.high:.{digits}f})"
+    return f"{value.median:.{digits}f} ({value.low:.{digits}f} to {value.high:.{digits}f})"
 
 
 def count(value: float | None) -> str:
