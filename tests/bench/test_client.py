@@ -313,8 +313,8 @@ def test_an_exception_after_yield_fails_the_check_with_its_traceback(client, ser
     assert "Check failed: your code raised an exception after its load." in text
 
 
-def test_the_cancellation_of_slow_exit_code_is_no_failure():
-    assert at_rate(measure("works", servicer="mine:outlives_its_second"))
+def test_the_cancellation_of_a_slow_teardown_is_no_failure():
+    assert at_rate(measure("works", servicer="mine:outlives_its_second", loop="trio"))
 
 
 def test_a_call_that_never_returns_is_a_failed_message_and_no_exception():

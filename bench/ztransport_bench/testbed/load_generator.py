@@ -18,7 +18,7 @@ from ztransport_bench.plan.targets import GRPC, Target
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.record import histograms
-from ztransport_bench.servers import node_server
+from ztransport_bench.servers import node_server, refusals
 
 __all__ = [
     "CLUSTER",
@@ -103,6 +103,12 @@ class Asked:
         if self.work.method:
             return self.work.method
         return node_server.SUBJECT if self.work.handler else SUBJECT
+
+    def describe_first_error(self, result: Result) -> str:
+        """Quote the first error of this measurement's result, without the values of metadata."""
+        target = self.variant.target
+        metadata = target.sent(self.work.metadata) if target else self.work.metadata
+        return refusals.of_first_error(result, dict(metadata).values())
 
     def shared(self, generators: int) -> list[Asked]:
         """Split the load equally among generators, each with its own arrival seed and topic."""

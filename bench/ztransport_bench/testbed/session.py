@@ -548,14 +548,8 @@ class Session:
         is_users_load = spec.work.client or spec.variant.target
         if is_users_load and is_failure and name not in self._shown_errors:
             self._shown_errors.add(name)
-            cause = self.first_error(spec, result)
+            cause = spec.describe_first_error(result)
             self._tell(f"warning: a call failed with {spec.variant.side}: {cause}")
-
-    def first_error(self, spec: Asked, result: Result) -> str:
-        """Describe a window's first error in its own words, without the values of metadata."""
-        target = spec.variant.target
-        metadata = target.sent(spec.work.metadata) if target else spec.work.metadata
-        return refusals.of_first_error(result, dict(metadata).values())
 
     def _measure_with_retries(self, spec: Asked) -> Measured:
         """Measure a window, and repeat it if the generator stalled from its start to its end."""
