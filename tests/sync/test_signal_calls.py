@@ -10,12 +10,19 @@ import pytest
 
 import ztransport.sync as zt
 from tests.support.blocking import connected
+from tests.support.waiting import HANG_SECONDS
 from ztransport import _buffers, _errors
+
+
+class Sized(array.array):
+    def __len__(self):
+        return super().__len__()
+
 
 FLOATS = array.array("d", [1.5, 2.5])
 METADATA = UserDict(unit=FLOATS)
 
-CONVERTERS = {_buffers.byte_buffer.__code__, UserDict.__getitem__.__code__}
+CONVERTERS = {_buffers.byte_buffer.__code__, UserDict.__getitem__.__code__, Sized.__len__.__code__}
 CONSTRUCTOR = _errors.Error.__init__.__code__
 
 
@@ -52,6 +59,7 @@ CALLS = {
     "group.send": lambda _, group: group.send("echo", b"", metadata=METADATA),
     "group.send_all": lambda _, group: group.send_all("echo", b"", metadata=METADATA),
     "stream.send": on_stream("send", FLOATS),
+    "stream.send of a subclass": on_stream("send", Sized("d", FLOATS)),
     "stream.send_many": on_stream("send_many", [FLOATS]),
     "stream.send_many_nowait": on_stream("send_many_nowait", [FLOATS]),
     "WouldBlock": fill_window,
@@ -88,3 +96,21 @@ def test_a_request_succeeds_while_an_argument_is_converted_or_an_error_created(n
             sys.setprofile(None)
             gc.enable()
     assert set(replies) == {b"progress"}
+
+
+def test_a_call_that_interrupts_a_conversion_may_convert_its_own_arguments():
+    def interrupt(frame, event, _):
+        if event == "call" and frame.f_code is _buffers.byte_buffer.__code__:
+            peer.send("echo", FLOATS)
+            with zt.timeout(HANG_SECONDS):
+                replies.append(next(echoes).payload)
+
+    replies = []
+    with connected() as (node, peer), node.subscribe("echo") as echoes:
+        node.handle("size", lambda message: b"%d" % len(message.payload))
+        sys.setprofile(interrupt)
+        try:
+            assert peer.request("size", FLOATS) == b"16"
+        finally:
+            sys.setprofile(None)
+    assert set(replies) == {bytes(FLOATS)}

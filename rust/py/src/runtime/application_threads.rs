@@ -49,7 +49,7 @@ impl Drop for Polling<'_> {
 pub(crate) struct ApplicationThreads {
     lock: Py<LoopLock>,
     wakeups: Wakeups<AtomicU32, Descriptors>,
-    /// The thread that has the right of [`Polling`], or 0.
+    /// The thread that has the right of [`Polling`] and uses it, or 0.
     poller: AtomicUsize,
     /// Whether the lock's holder is delivering events, so that it must keep the lock.
     is_in_turn: AtomicBool,
@@ -151,9 +151,11 @@ impl Releasable for ApplicationThreads {
         if !self.lock().is_application_thread() || self.is_in_turn.load(Relaxed) {
             return act();
         }
-        // This thread cannot poll meanwhile, so the event loop must deliver what arrives.
+        // This thread cannot poll meanwhile, so the event loop must deliver what arrives. A nested
+        // call from a signal handler must not see it as the poller, and take that task back early.
         let is_poller = self.poller.load(Relaxed) == this_thread();
         if is_poller {
+            self.poller.store(0, Relaxed);
             self.descriptors().set_loop_watching(true);
         }
         let forks = forks::count();
@@ -166,6 +168,7 @@ impl Releasable for ApplicationThreads {
         unlocked::note_lock(&self.this);
         self.lock().take(py);
         if is_poller {
+            self.poller.store(this_thread(), Relaxed);
             self.descriptors().set_loop_watching(false);
         }
     }

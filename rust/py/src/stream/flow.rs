@@ -25,7 +25,12 @@ impl StreamCore {
     /// Counts a message against the time for which the task may run without yielding. Returns
     /// `false` if the task must yield to the event loop before sending it.
     pub(crate) fn may_send(&self, payload: &Bound<'_, PyAny>, is_first: bool) -> PyResult<bool> {
-        (self.engine()).may_send(payload.py(), payload.len().unwrap_or_default(), is_first)
+        // An application thread never yields, and must not run a `__len__` under the loop lock.
+        let bytes = match self.engine().is_application_thread() {
+            true => 0,
+            false => payload.len().unwrap_or_default(),
+        };
+        self.engine().may_send(payload.py(), bytes, is_first)
     }
 
     /// Sends a message, or returns `false` if it must wait for credit. `is_last` marks the last
