@@ -53,7 +53,7 @@ def test_calls_that_can_end_at_once_do_not_switch_to_the_loop(monkeypatch):
 @pytest.mark.parametrize("is_traced", [False, True])
 def test_no_python_code_runs_under_the_engines_lock(is_traced, request):
     def profile(frame, event, _):
-        if event == "call" and lock.is_guest():
+        if event == "call" and lock.is_application_thread():
             locked.append(frame.f_code.co_name)
 
     locked = []

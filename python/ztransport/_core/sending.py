@@ -53,4 +53,4 @@ async def wait_in_queue(
                 if not await driver.wait_bounded(waiter, deadline - driver.now(), shield=False):
                     raise ticket.timed_out(timeout)
     finally:
-        ticket.leave()
+        ticket.release()

@@ -47,11 +47,11 @@ def _has_seen_outcome(stream: StreamCore) -> bool:
     The block's own task knows what it has read. Another task may only be showing progress, so its
     reads count only if it has ended with the reply to a single message, as in `asyncio.wait_for`.
     """
-    driver, follower = base.running(), stream._follower
-    if follower is not None and follower is driver.current_task():
+    driver, checker = base.running(), stream._checking_task
+    if checker is not None and checker is driver.current_task():
         return True
     is_query = stream.sent_count == 1 and stream._has_read_reply
-    return is_query and (follower is None or driver.has_ended(follower))
+    return is_query and (checker is None or driver.has_ended(checker))
 
 
 def _unacknowledged(stream: StreamCore) -> tuple[str, int, int]:

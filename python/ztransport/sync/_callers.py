@@ -6,7 +6,7 @@ import threading
 from weakref import ref
 
 
-class Token:
+class ThreadToken:
     """An object that lives as long as its thread."""
 
     __slots__ = ("__weakref__", "is_main")
@@ -21,10 +21,10 @@ class Callers:
     def __init__(self) -> None:
         self._local = threading.local()
 
-    def current(self) -> ref[Token]:
+    def current(self) -> ref[ThreadToken]:
         """Return the identity of the calling thread."""
         if (token := getattr(self._local, "token", None)) is None:
-            token = self._local.token = Token()
+            token = self._local.token = ThreadToken()
         return ref(token)
 
     def end_current(self) -> None:
@@ -32,7 +32,7 @@ class Callers:
         self._local.token = None
 
 
-def has_ended(caller: ref[Token]) -> bool:
+def has_ended(caller: ref[ThreadToken]) -> bool:
     """Whether a thread has ended. The main thread keeps its token while the interpreter exits."""
     token = caller()
     return token is None or (token.is_main and not threading.main_thread().is_alive())

@@ -60,5 +60,7 @@ def _after_threads(function: Callable[[], None]) -> None:
 def _other_threads() -> list[threading.Thread]:
     own = (threading.main_thread(), threading.current_thread())
     return [
-        one for one in threading.enumerate() if one.is_alive() and not (one.daemon or one in own)
+        thread
+        for thread in threading.enumerate()
+        if thread.is_alive() and not (thread.daemon or thread in own)
     ]

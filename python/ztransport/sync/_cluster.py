@@ -26,7 +26,7 @@ def _is_handler(handling: threading.local) -> bool:
     return getattr(handling, "call", None) is not None
 
 
-async def _marked(is_handler: bool, wait: Callable[[], Awaitable[Result]]) -> Result:
+async def _wait_for_thread(is_handler: bool, wait: Callable[[], Awaitable[Result]]) -> Result:
     """Wait on behalf of a thread. A handler's wait must end when the member is replaced."""
     base.FOR_HANDLER.set(is_handler)
     return await wait()
@@ -49,7 +49,7 @@ class MemberEvents(Iterating[MemberEvent]):
     def __next__(self) -> MemberEvent:
         """Return the next change. An interrupted call consumes none."""
         is_handler = self._is_of_handler or _is_handler(self._handling)
-        return self._next(functools.partial(_marked, is_handler, self._take))
+        return self._next(functools.partial(_wait_for_thread, is_handler, self._take))
 
 
 @public("ztransport.sync")
@@ -76,7 +76,7 @@ class KeyRotation(Handle[base.KeyRotation]):
         async def finished() -> None:
             await self._inner
 
-        self._loop.run(_marked, _is_handler(self._handling), finished)
+        self._loop.run(_wait_for_thread, _is_handler(self._handling), finished)
 
 
 @public("ztransport.sync")
@@ -108,7 +108,7 @@ class Cluster(Opened[base.Cluster]):
 
     def converged(self) -> None:
         """Wait until this member has joined and its view matches those it receives."""
-        self._loop.run(_marked, _is_handler(self._handling), self._inner.converged)
+        self._loop.run(_wait_for_thread, _is_handler(self._handling), self._inner.converged)
 
     def update_properties(self, properties: Mapping[str, bytes | str]) -> None:
         """Replace this member's properties, effective immediately."""
@@ -116,7 +116,7 @@ class Cluster(Opened[base.Cluster]):
 
     def leave(self) -> None:
         """Leave the cluster, and wait until that is announced."""
-        self._loop.do(_marked, _is_handler(self._handling), self._inner.leave)
+        self._loop.do(_wait_for_thread, _is_handler(self._handling), self._inner.leave)
 
     def rotate_key(self, key: bytes) -> KeyRotation:
         """Start replacing the cluster key on this member with ``key``, 32 random bytes."""
@@ -130,7 +130,7 @@ class Cluster(Opened[base.Cluster]):
 
     def close(self) -> None:
         """Leave the cluster, and wait for up to ``leave_timeout`` until that is announced."""
-        self._loop.do_close(_marked, _is_handler(self._handling), self._stack.aclose)
+        self._loop.do_close(_wait_for_thread, _is_handler(self._handling), self._stack.aclose)
         self._loop.log.flush()
 
 

@@ -124,7 +124,7 @@ class Greenlets(Concurrency):
         self._ended: Queue[None] = Queue()
         self._local = threading.local()
         self._calls: Queue[Callable[[], object]] = Queue()
-        """Non-blocking calls that the loop leaves to the program's thread."""
+        """Non-blocking calls that the loop defers to the program's thread."""
         gevent.spawn(self._work, self._run_calls, "ztransport-calls")
 
     def selector_class(self) -> type[selectors.DefaultSelector]:

@@ -23,11 +23,11 @@ from ztransport.sync._cluster import Cluster
 from ztransport.sync._loop import BackgroundLoop, OwnTimeout, time_left
 from ztransport.sync._node import Node
 from ztransport.sync._peer import Peer, Stream
-from ztransport.sync._proxy import Block, untraced
+from ztransport.sync._proxy import Closable, untraced
 
 
 @public("ztransport.sync")
-class Group(Block[awaited.Group]):
+class Group(Closable[awaited.Group]):
     """Interchangeable peers, with load balancing and failover. Threads may share it.
 
     It stays open until `close`, the end of its ``with`` block, or the end of its node's drain. The
@@ -41,7 +41,7 @@ class Group(Block[awaited.Group]):
         self._router = inner._tallies.router
         self._seen = threading.local()
 
-    def _leave(self, _error: BaseException | None, /) -> None:
+    def _exit(self, _error: BaseException | None, /) -> None:
         self._loop.do_close(self._inner.__aexit__, None, None, None)
         self._loop.log.flush()
 
@@ -151,19 +151,19 @@ class Group(Block[awaited.Group]):
         timeout: float | None,
         metadata: Metadata | None,
     ) -> bytes:
-        inner, left = self._inner, time_left(timeout)
+        inner, remaining = self._inner, time_left(timeout)
         payload = payload if type(payload) is bytes else frozen(inner._pool, payload)
         key = key if key is None or type(key) is bytes else key_bytes(key)
-        tally = Tally(self._router, subject, payload, metadata, inner._pool.now(), left)
+        tally = Tally(self._router, subject, payload, metadata, inner._pool.now(), remaining)
         # The loop sends an idempotent request's duplicate, which is due after half of the timeout.
-        seconds = left / 2 if idempotent and left is not None else None
+        seconds = remaining / 2 if idempotent and remaining is not None else None
         try:
             inner._engine.wait_within(
                 seconds, tally.request, None if key is None else key_hash(key)
             )
             if (reply := tally.reply()) is not None:
                 return reply
-            with OwnTimeout(timeout) as left:
+            with OwnTimeout(timeout) as remaining:
                 if tally.size:
                     return self._loop.run(inner._finish_request, tally, key, idempotent=idempotent)
                 return self._loop.run(
@@ -172,7 +172,7 @@ class Group(Block[awaited.Group]):
                     payload,
                     key=key,
                     idempotent=idempotent,
-                    timeout=left,
+                    timeout=remaining,
                     metadata=metadata,
                 )
         except BaseException:
@@ -231,10 +231,10 @@ class Group(Block[awaited.Group]):
         timeout: float | None,
         metadata: Metadata | None,
     ) -> dict[str, bytes | Error]:
-        tallies, left = self._inner._tallies, time_left(timeout)
-        tally = tallies.broadcast(subject, payload, quorum, left, metadata)
+        tallies, remaining = self._inner._tallies, time_left(timeout)
+        tally = tallies.broadcast(subject, payload, quorum, remaining, metadata)
         try:
-            self._inner._engine.wait_for(tally.request_all, left)
+            self._inner._engine.wait_for(tally.request_all, remaining)
             if (results := tally.success()) is not None:
                 return results
             with OwnTimeout(None):
@@ -293,8 +293,8 @@ class Group(Block[awaited.Group]):
         payload = payload if type(payload) is bytes else frozen(inner._pool, payload)
         if inner._engine.call(self._router.send, subject, payload, hashed, metadata) is not True:
             send = untraced(inner.send)
-            with OwnTimeout(timeout) as left:
-                self._loop.do(send, subject, payload, key=key, timeout=left, metadata=metadata)
+            with OwnTimeout(timeout) as remaining:
+                self._loop.do(send, subject, payload, key=key, timeout=remaining, metadata=metadata)
 
     def send_all(
         self,
@@ -390,9 +390,9 @@ class Group(Block[awaited.Group]):
                     print(line)
         """
         seconds = None if timeout is FOR_OPENING else timeout
-        with OwnTimeout(timeout) as left:
+        with OwnTimeout(timeout) as remaining:
             open_stream = self._inner._open_stream
-            inner = self._loop.run(open_stream, subject, payload, key, left, seconds, metadata)
+            inner = self._loop.run(open_stream, subject, payload, key, remaining, seconds, metadata)
         return Stream(inner, self._loop)
 
 

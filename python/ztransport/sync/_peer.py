@@ -19,7 +19,7 @@ from ztransport._ztransport import Engine, PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 from ztransport.statistics import PeerStatistics
 from ztransport.sync._loop import OwnTimeout, time_left
-from ztransport.sync._proxy import Block, Handle, untraced
+from ztransport.sync._proxy import Closable, Handle, untraced
 from ztransport.sync._stream import Pairs, StreamMethods
 
 
@@ -229,7 +229,7 @@ class Stream(StreamMethods):
 
 
 @public("ztransport.sync")
-class Peer(Block[awaited.Peer]):
+class Peer(Closable[awaited.Peer]):
     """The other side of a connection. Get one from `Node.connect` or `Message.peer`.
 
     A peer that was dialled with ``pooled=True`` reconnects automatically. Any other ends with its
@@ -244,9 +244,9 @@ class Peer(Block[awaited.Peer]):
     _route: int
     """It is set only by `Group.peer_for`, so that a forwarded message keeps its key."""
 
-    def _leave(self, _error: BaseException | None, /) -> None:
+    def _exit(self, _error: BaseException | None, /) -> None:
         inner = self._inner
-        if inner._engine.call(inner._leave_to_others) is not True:
+        if inner._engine.call(inner._release_if_shared) is not True:
             self._loop.do_close(inner.__aexit__, None, None, None)
 
     def request(
@@ -304,17 +304,19 @@ class Peer(Block[awaited.Peer]):
     def _request(
         self, subject: str, payload: Payload, timeout: float | None, metadata: Metadata | None
     ) -> bytes:
-        inner, left = self._inner, time_left(timeout)
+        inner, remaining = self._inner, time_left(timeout)
         try:
-            reply: bytes = inner._engine.wait_for(inner._request, subject, payload, left, metadata)
+            reply: bytes = inner._engine.wait_for(
+                inner._request, subject, payload, remaining, metadata
+            )
         except Error as error:
-            inner._name(error, subject, left)
+            inner._name(error, subject, remaining)
             raise
         if reply is not NotImplemented:
             return reply
         request = untraced(inner.request)
-        with OwnTimeout(timeout) as left:
-            return self._loop.run(request, subject, payload, timeout=left, metadata=metadata)
+        with OwnTimeout(timeout) as remaining:
+            return self._loop.run(request, subject, payload, timeout=remaining, metadata=metadata)
 
     def request_many(
         self,
@@ -351,19 +353,23 @@ class Peer(Block[awaited.Peer]):
     def _request_many(
         self, subject: str, items: list[Payload], timeout: float | None, metadata: Metadata | None
     ) -> list[bytes | Error]:
-        inner, left = self._inner, time_left(timeout)
+        inner, remaining = self._inner, time_left(timeout)
         results: list[bytes | Error]
         try:
-            results = inner._engine.wait_for(inner._request_many, subject, items, left, metadata)
+            results = inner._engine.wait_for(
+                inner._request_many, subject, items, remaining, metadata
+            )
         except Error as error:
-            inner._name(error, subject, left)
+            inner._name(error, subject, remaining)
             raise
         if results is not NotImplemented:
-            inner._name_all(results, subject, left)
+            inner._name_all(results, subject, remaining)
             return results
         request_many = untraced(inner.request_many)
-        with OwnTimeout(timeout) as left:
-            return self._loop.run(request_many, subject, items, timeout=left, metadata=metadata)
+        with OwnTimeout(timeout) as remaining:
+            return self._loop.run(
+                request_many, subject, items, timeout=remaining, metadata=metadata
+            )
 
     def send(
         self,
@@ -417,8 +423,8 @@ class Peer(Block[awaited.Peer]):
         self, subject: str, payload: Payload, timeout: float | None, metadata: Metadata | None
     ) -> None:
         send = untraced(self._inner.send)
-        with OwnTimeout(timeout) as left:
-            self._loop.do(send, subject, payload, metadata=metadata, timeout=left)
+        with OwnTimeout(timeout) as remaining:
+            self._loop.do(send, subject, payload, metadata=metadata, timeout=remaining)
 
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
         """Send a one-way message without waiting.

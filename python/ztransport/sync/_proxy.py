@@ -45,7 +45,7 @@ class Handle(Generic[Inner]):
         return repr(self._inner)
 
 
-class Block(Handle[Inner]):
+class Closable(Handle[Inner]):
     """An object that is closed when its ``with`` block ends."""
 
     __slots__ = ()
@@ -62,9 +62,9 @@ class Block(Handle[Inner]):
         # A forked child exits the ``with`` blocks that its parent entered, and must not close the
         # parent's objects.
         with suppress(UsedAfterFork):
-            self._leave(error)
+            self._exit(error)
 
-    def _leave(self, _error: BaseException | None, /) -> None:
+    def _exit(self, _error: BaseException | None, /) -> None:
         self.close()
 
     def close(self) -> None:
@@ -94,7 +94,7 @@ class SharedExitStack(AsyncExitStack):
             await super().aclose()
 
 
-class Opened(Block[Inner]):
+class Opened(Closable[Inner]):
     """An object that stays open until `close`, the end of its block, or interpreter exit."""
 
     __slots__ = ("_stack",)

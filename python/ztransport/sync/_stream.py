@@ -27,7 +27,7 @@ from ztransport._ztransport import StreamCore
 from ztransport.config import check_seconds
 from ztransport.sync._loop import BackgroundLoop, OwnTimeout, expired, time_left
 from ztransport.sync._loop import timeout as time_limit
-from ztransport.sync._proxy import Block
+from ztransport.sync._proxy import Closable
 from ztransport.sync._reading import Reading, Source, take_in_loop
 
 Pairs = Iterable[tuple[str, bytes]]
@@ -35,7 +35,7 @@ Pairs = Iterable[tuple[str, bytes]]
 Item = TypeVar("Item")
 
 _UPLOAD_WAIT_SECONDS: Final = 0.05
-"""How long the end of an upload waits in the calling thread, before the loop watches for a stall."""
+"""How long the end of an upload waits in its own thread, before the loop watches for a stall."""
 
 
 class _NotWhole(Exception):
@@ -77,7 +77,7 @@ class _Acknowledgements:
         return count
 
 
-class StreamMethods(Block[awaited.Stream]):
+class StreamMethods(Closable[awaited.Stream]):
     """All of `Stream` but its ``peer``, whose class opens streams and so imports this module."""
 
     __slots__ = (
@@ -140,17 +140,17 @@ class StreamMethods(Block[awaited.Stream]):
             return True
         return False
 
-    def _leave(self, error: BaseException | None) -> None:
+    def _exit(self, error: BaseException | None) -> None:
         inner = self._inner
         self._outer_error = None  # Its traceback may refer to the stream.
         if self._reader == threading.get_ident():
-            inner._exempt_if_followed()
+            inner._exempt_if_checked()
         if error is not None or not self._confirm_directly() or not self._close_directly():
             kind = None if error is None else type(error)
             self._loop.do_close(inner.__aexit__, kind, error, None)
 
     def _confirm_directly(self) -> bool:
-        """Wait briefly for a finished upload, and return whether nothing is left to confirm.
+        """Wait briefly for a finished upload, and return whether all messages are confirmed.
 
         Otherwise `uploads.confirm` decides in the loop whether to wait on or to raise.
         """
@@ -406,8 +406,8 @@ class StreamMethods(Block[awaited.Stream]):
             with nullcontext() if timeout is None else time_limit(max(timeout, 0.0)):
                 self._loop.do(inner._enter, may_yield=False)
         if self._engine.call(inner._send, payload) is not True:
-            with OwnTimeout(timeout) as left:
-                self._loop.do(inner.send, payload, timeout=left)
+            with OwnTimeout(timeout) as remaining:
+                self._loop.do(inner.send, payload, timeout=remaining)
 
     def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for credit as needed.

@@ -12,7 +12,7 @@ from ztransport._public import public
 from ztransport.sync._callers import has_ended
 from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._peer import Message
-from ztransport.sync._proxy import Block
+from ztransport.sync._proxy import Closable
 from ztransport.sync._reading import Reading, Source
 
 Item = TypeVar("Item")
@@ -25,15 +25,15 @@ def _wrap_batch(batch: list[awaited.Message], loop: BackgroundLoop) -> list[Mess
     return [Message(message, loop) for message in batch]
 
 
-class _Loop(Generic[Item]):
+class _ForLoop(Generic[Item]):
     """The iterator of one ``for`` loop, for which a drain waits."""
 
-    __slots__ = ("_begin", "_reading", "_token")
+    __slots__ = ("_begin", "_drain_token", "_reading")
 
     def __init__(self, begin: Begin[Item]) -> None:
         self._begin = begin
         self._reading: Reading[Item] | None = None
-        self._token: ReadingLoop | None = None
+        self._drain_token: ReadingLoop | None = None
 
     def __iter__(self) -> Self:
         """Iterate over the items."""
@@ -42,9 +42,9 @@ class _Loop(Generic[Item]):
     def __next__(self) -> Item:
         """Return the next item. An interrupted call consumes none."""
         if (reading := self._reading) is None:
-            # Another thread may have made the iterator, so the reader is found only now.
+            # The thread that reads may not be the one that has made the iterator.
             reader, reading = self._begin()
-            self._token = reader.begin_loop(None)
+            self._drain_token = reader.begin_loop(None)
             self._reading = reading
         return reading.__next__()
 
@@ -60,7 +60,7 @@ class _Items(Generic[Item]):
 
     def __iter__(self) -> Iterator[Item]:
         """Iterate over the items."""
-        return _Loop(self._begin)
+        return _ForLoop(self._begin)
 
     def __next__(self) -> Item:
         """Return the next item. An interrupted call consumes none."""
@@ -74,7 +74,7 @@ class _Items(Generic[Item]):
 
 
 @public("ztransport.sync")
-class Subscription(Block[awaited.Subscription]):
+class Subscription(Closable[awaited.Subscription]):
     """The one-way messages of one subject, from all peers.
 
     Iterating yields messages one by one. Several threads may iterate over one subscription: each
@@ -96,7 +96,8 @@ class Subscription(Block[awaited.Subscription]):
         inner, source, handling = self._inner, self._source, self._handling
 
         def begin() -> tuple[Reader, Reading[Any]]:
-            # A drain waits for a handler anyway, and its thread outlives it.
+            # A drain already waits for a handler. Its thread must not count as a reader, because
+            # the thread lives on after the handler has returned.
             is_handler = getattr(handling, "call", None) is not None
             reader = inner._reader(None if is_handler else source.loop.threads.current(), has_ended)
             return reader, Reading(source, take.__get__(reader), *wrap)

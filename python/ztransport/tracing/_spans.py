@@ -143,7 +143,7 @@ class TracedStream(Stream):
     def __del__(self) -> None:
         if not hasattr(self, "_span"):
             return  # The constructor has raised.
-        if self._span is not None and not self._is_left_open:
+        if self._span is not None and not self._needs_closing:
             _call_from_finalizer(self.peer._engine, self._end_span)
         super().__del__()
 

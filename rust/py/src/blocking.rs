@@ -94,7 +94,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         arguments: &Bound<'py, PyTuple>,
     ) -> PyResult<Py<PyAny>> {
         let result = method.call1(arguments);
-        self.leave()?;
+        self.end()?;
         result.map(Bound::unbind)
     }
 
@@ -111,7 +111,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         self.polling = self.application_threads.take_polling();
         let result = method.call1(arguments)?;
         let Ok(waiter) = result.cast::<Waiter>() else {
-            return self.leave().map(|()| result.unbind());
+            return self.end().map(|()| result.unbind());
         };
         if !self.sleep(waiter.get(), deadline_after(seconds))? {
             return Ok(method.py().None());
@@ -133,7 +133,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
             self.hold();
             let taken = take.call0();
             if !taken.as_ref().is_ok_and(PyAnyMethods::is_none) {
-                self.leave()?;
+                self.end()?;
                 return taken.map(Bound::unbind);
             }
             let waiter = readable.call0()?.cast_into::<Waiter>()?;
@@ -152,7 +152,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
     /// Ends the access. The event loop writes the call's output, so that a burst of calls is
     /// batched, unless this thread will probably block next.
     #[inline]
-    pub(crate) fn leave(self) -> PyResult<()> {
+    pub(crate) fn end(self) -> PyResult<()> {
         self.engine.get().with(self.engine.py(), |core| {
             if core.is_flush_due {
                 match core.thread_pacer.is_due() {
@@ -207,8 +207,8 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
             let due =
                 (self.may_get_signals).then(|| *signals_due.get_or_insert(now + SIGNAL_INTERVAL));
             let end = [deadline, due].into_iter().flatten().min();
-            let left = end.map(|end| end.saturating_duration_since(now));
-            if left != Some(Duration::ZERO) && self.block(sleeper, left)? {
+            let timeout = end.map(|end| end.saturating_duration_since(now));
+            if timeout != Some(Duration::ZERO) && self.block(sleeper, timeout)? {
                 self.hold();
                 let turn = || dispatch::application_thread_turn(self.engine);
                 if !self.application_threads.in_turn(turn)? {

@@ -45,7 +45,7 @@ impl CallQueue {
                 return Ok(Some((call.function, call.message)));
             }
             if self.state.lock().is_closed {
-                return access.leave().map(|()| None);
+                return access.end().map(|()| None);
             }
             let waiter = Engine::park(engine, |_, _| {})?;
             self.state.lock().idle.push(waiter.clone_ref(py));

@@ -144,7 +144,7 @@ impl Material {
         now: u64,
     ) -> PyResult<Vec<(&'static str, String, &'static str, bool)>> {
         let found = ztransport_tls::inspect(der, is_leaf, profile_named(py, profile)?, now);
-        let fields = |one: Finding| (one.cause, one.detail, one.remedy, one.is_refused);
+        let fields = |found: Finding| (found.cause, found.detail, found.remedy, found.is_refused);
         Ok(found.into_iter().map(fields).collect())
     }
 
@@ -181,7 +181,8 @@ impl Material {
 
     /// Return the subject, start and end of each own certificate, followed by those of its CAs.
     fn _own_paths(&self) -> Vec<Vec<(String, u64, u64)>> {
-        let fields = |one: &CertificatePeriod| (one.subject.clone(), one.start, one.end);
+        let fields =
+            |period: &CertificatePeriod| (period.subject.clone(), period.start, period.end);
         let paths = self.inner.own_paths().iter();
         paths
             .map(|path| path.iter().map(fields).collect())

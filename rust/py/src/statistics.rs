@@ -66,7 +66,7 @@ pub(crate) struct PeerLoad {
     queue_bytes: usize,
     pending_calls: usize,
     requests_in_flight: u64,
-    /// The longest of the connections.
+    /// The maximum over the connections.
     round_trip_seconds: f64,
 }
 

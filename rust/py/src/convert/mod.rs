@@ -93,10 +93,10 @@ fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         // A copy, because a value's `__buffer__` or another thread could change the dictionary.
         return encode(pairs.copy()?.into_iter().map(Ok));
     }
-    unlocked(mapping.py(), || block_of_mapping(mapping))
+    unlocked(mapping.py(), || encode_mapping(mapping))
 }
 
-fn block_of_mapping(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+fn encode_mapping(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
     let Ok(pairs) = mapping.cast::<PyMapping>() else {
         let text = format!(
             "metadata must be a mapping of str to bytes, not {}",
@@ -104,7 +104,7 @@ fn block_of_mapping(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         );
         return Err(PyTypeError::new_err(text));
     };
-    block_of(pairs.items()?.as_any())
+    encode_pairs(pairs.items()?.as_any())
 }
 
 /// Encodes gRPC headers as a metadata block. They are a mapping, or pairs that may repeat a name.
@@ -114,20 +114,20 @@ pub(crate) fn header_block(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         if !pairs.is_exact_instance_of::<PyList>()
             && let Ok(mapping) = pairs.cast::<PyMapping>()
         {
-            return block_of(mapping.items()?.as_any());
+            return encode_pairs(mapping.items()?.as_any());
         }
-        block_of(pairs)
+        encode_pairs(pairs)
     })
 }
 
-fn block_of(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+fn encode_pairs(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
     encode(pairs.try_iter()?.map(|pair| pair?.extract()))
 }
 
 fn encode<'py>(
     pairs: impl Iterator<Item = PyResult<(Bound<'py, PyAny>, Bound<'py, PyAny>)>>,
 ) -> PyResult<Vec<u8>> {
-    let mut block = Vec::with_capacity(METADATA_BYTES_USUAL);
+    let mut encoded = Vec::with_capacity(METADATA_BYTES_USUAL);
     for pair in pairs {
         let (name, value) = pair?;
         let Some(key) = name
@@ -148,33 +148,33 @@ fn encode<'py>(
             );
             return Err(errors::error(name.py(), "_MetadataTooLarge", &text, None));
         }
-        if !metadata::append(&mut block, key.as_bytes(), value.as_slice()) {
+        if !metadata::append(&mut encoded, key.as_bytes(), value.as_slice()) {
             let text = format!("the metadata key {key:?} must have 1 to 255 bytes");
             return Err(errors::configuration(name.py(), &text));
         }
     }
-    Ok(block)
+    Ok(encoded)
 }
 
 /// Removes the trace context from a metadata block until it has at most `bytes_max` bytes, the
 /// baggage first. Tracing adds those keys to every call, so they must not make a next hop refuse it.
-pub(crate) fn fit_trace_context(block: &mut Cow<'_, [u8]>, bytes_max: usize) {
+pub(crate) fn fit_trace_context(encoded: &mut Cow<'_, [u8]>, bytes_max: usize) {
     for name in ["baggage", "tracestate", "traceparent"] {
-        if block.len() <= bytes_max {
+        if encoded.len() <= bytes_max {
             return;
         }
         let mut kept = Vec::new();
-        for (key, value) in metadata::pairs(block).filter(|(key, _)| *key != name.as_bytes()) {
+        for (key, value) in metadata::pairs(encoded).filter(|(key, _)| *key != name.as_bytes()) {
             metadata::append(&mut kept, key, value);
         }
-        *block = Cow::Owned(kept);
+        *encoded = Cow::Owned(kept);
     }
 }
 
 /// Decodes a metadata block into a new dictionary. Invalid UTF-8 in keys is replaced.
-pub(crate) fn metadata_dict<'py>(py: Python<'py>, block: &[u8]) -> PyResult<Bound<'py, PyDict>> {
+pub(crate) fn metadata_dict<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py, PyDict>> {
     let pairs = PyDict::new(py);
-    for (key, value) in metadata::pairs(&ztransport_grpc::joined(block)) {
+    for (key, value) in metadata::pairs(&ztransport_grpc::joined(encoded)) {
         pairs.set_item(keys::string(py, key), PyBytes::new(py, value))?;
     }
     Ok(pairs)
@@ -184,17 +184,17 @@ pub(crate) fn metadata_dict<'py>(py: Python<'py>, block: &[u8]) -> PyResult<Boun
 pub(crate) type Pair<'py> = (Bound<'py, PyString>, Bound<'py, PyBytes>);
 
 /// Decodes a metadata block into its entries, keeping their order and repeated keys.
-pub(crate) fn metadata_pairs<'py>(py: Python<'py>, block: &[u8]) -> Vec<Pair<'py>> {
+pub(crate) fn metadata_pairs<'py>(py: Python<'py>, encoded: &[u8]) -> Vec<Pair<'py>> {
     let pair = |(key, value)| (keys::string(py, key), PyBytes::new(py, value));
-    metadata::pairs(block).map(pair).collect()
+    metadata::pairs(encoded).map(pair).collect()
 }
 
 /// Decodes a metadata block into a tuple of entries, which is empty if there is no block.
 pub(crate) fn metadata_tuple<'py>(
     py: Python<'py>,
-    block: Option<&[u8]>,
+    encoded: Option<&[u8]>,
 ) -> PyResult<Bound<'py, PyTuple>> {
-    PyTuple::new(py, metadata_pairs(py, block.unwrap_or_default()))
+    PyTuple::new(py, metadata_pairs(py, encoded.unwrap_or_default()))
 }
 
 /// Whether a handler's return value is an awaitable rather than a reply.

@@ -185,7 +185,7 @@ fn accepted(
     info: Option<Box<PeerInfo>>,
     is_stand_in: bool,
 ) -> PyResult<()> {
-    // The node may have closed since another thread left this event for the event loop.
+    // The node may have closed since another thread deferred this event to the event loop.
     if name_of(engine, node)?.is_none() {
         return Ok(());
     }
@@ -459,7 +459,8 @@ fn wake_senders(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
     })
 }
 
-/// Has a group choose other peers for its stranded messages. They are lost if it has closed.
+/// Asks a group to choose other peers for forwarded messages whose peer has ended before they were
+/// sent. They are lost if the group has closed.
 fn stranded(engine: &Bound<'_, Engine>, node: NodeKey, group: u32) -> PyResult<()> {
     let py = engine.py();
     let reroute = engine.get().with(py, |core| {
@@ -497,11 +498,11 @@ pub(crate) fn complete(
             tally, position, ..
         }) => Tally::complete(tally.bind(py).cast()?, position, outcome),
         Some(Entry::Part {
-            group, position, ..
+            batch, position, ..
         }) => {
             let result = outcome.unwrap_or_else(|error| error.into_value(py).into_any());
             let done = engine.get().with(py, |core| {
-                core.waiters.complete_part(group, position, result)
+                core.waiters.complete_part(batch, position, result)
             })?;
             let Some((waiter, results)) = done else {
                 return Ok(());

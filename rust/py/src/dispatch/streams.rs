@@ -62,8 +62,8 @@ pub(crate) fn accept(
     let stream = made.cast_into::<StreamCore>()?;
     stream.get().begin(key);
     stream.get().state.lock().is_served = true;
-    if let Some(block) = opening.metadata {
-        stream.get().received_metadata.get_or_init(|| block);
+    if let Some(metadata) = opening.metadata {
+        stream.get().received_metadata.get_or_init(|| metadata);
     }
     if let Some(deadline) = opening.deadline {
         stream.get().deadline.get_or_init(|| deadline);

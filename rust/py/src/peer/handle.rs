@@ -102,7 +102,7 @@ pub(crate) struct PeerHandle {
     /// The largest payload that a stream may be opened with.
     opening_bytes_max: AtomicUsize,
     /// The number of `Node.connect` calls that wait for this peer or have returned it, less the
-    /// blocks on it that have exited. It changes only where the engine may be used.
+    /// peer's `with` blocks that have exited. Only a thread that may use the engine changes it.
     pub(crate) users: AtomicIsize,
     /// How a group has last chosen this peer: the group's number above the 32 bits of the key's hash.
     /// It is 0 if the peer was not chosen by a key.
@@ -194,7 +194,7 @@ impl PeerHandle {
         }
     }
 
-    /// Counts a further user if the peer has one and is connected, and returns whether it did.
+    /// Adds a user if the peer is connected and has one already, and returns whether it has done so.
     pub(crate) fn share(&self) -> bool {
         let is_shared = self.is_up() && self.users.load(Ordering::Relaxed) > 0;
         self.users.fetch_add(is_shared.into(), Ordering::Relaxed);

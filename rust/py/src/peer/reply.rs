@@ -26,9 +26,9 @@ impl ResponseMetadata {
             (intern!(py, "headers"), self.headers),
             (intern!(py, "trailers"), self.trailers),
         ];
-        for (name, block) in named {
-            if block.is_some() {
-                to.setattr(name, convert::metadata_tuple(py, block.as_deref())?)?;
+        for (name, metadata) in named {
+            if metadata.is_some() {
+                to.setattr(name, convert::metadata_tuple(py, metadata.as_deref())?)?;
             }
         }
         Ok(())

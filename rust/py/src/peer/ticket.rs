@@ -14,7 +14,7 @@ use crate::runtime::senders::Flow;
 
 /// A task's place in the queue of senders that wait for credit or a connection.
 ///
-/// A task takes one after a send was refused, and must call `leave` in the end.
+/// A task takes one after a send was refused, and must call `release` in the end.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Ticket {
     peer_handle: Py<PeerHandle>,
@@ -54,8 +54,8 @@ impl Ticket {
         Ok(Some(waiter.into_any()))
     }
 
-    /// Leave the queue, and wake the tasks that are next.
-    fn leave(&self, py: Python<'_>) -> PyResult<()> {
+    /// Give up the place in the queue, and wake the tasks that are next.
+    fn release(&self, py: Python<'_>) -> PyResult<()> {
         let engine = self.peer_handle.get().engine.get();
         // There is nothing to do if the task never queued, or if this thread may not use the
         // engine: a task of a closed event loop may be garbage-collected in any thread.
@@ -64,7 +64,7 @@ impl Ticket {
         };
         engine.with(py, |core| {
             core.waits.end(*number);
-            let tokens = core.senders.leave(&self.flow, *number);
+            let tokens = core.senders.remove(&self.flow, *number);
             core.wake(tokens);
         })
     }

@@ -10,10 +10,11 @@
 //!   the event loop stops watching it. That thread runs the turns itself, so its reply arrives
 //!   without a thread switch. Other threads sleep on a futex. When the poller is done, the event
 //!   loop watches the descriptor again.
-//! - **Waking the loop.** A thread leaves some work to the event loop: flushing output, events that
+//! - **Waking the loop.** A thread defers some work to the event loop: flushing output, events that
 //!   need Python code, and completing asyncio futures, which are not thread-safe. It sets a
 //!   level-triggered event, which the loop clears at the start of its next turn. Both happen under
-//!   the lock, so no wake-up is lost.
+//!   the lock, so no wake-up is lost. A thread that flushes the output before the loop has run
+//!   clears the event again, unless it was also set for other work.
 //!
 //! The atomic steps are in `ztransport_handoff`, whose tests check their interleavings with loom.
 
@@ -132,7 +133,7 @@ impl ApplicationThreads {
     }
 
     /// Clears the event loop's wake-up before it polls the engine, and returns the asyncio futures
-    /// that other threads have left for it to complete.
+    /// that other threads have deferred to it.
     pub(crate) fn take_deferred(&self) -> Vec<Py<PyAny>> {
         self.wakeups.begin_turn();
         std::mem::take(&mut self.futures.lock())

@@ -2,9 +2,9 @@
 //!
 //! The event loop of `ztransport.sync` holds this lock all the time, except while its selector
 //! waits for I/O. An application thread, which is any other thread, takes it for one call and
-//! releases it before it blocks or runs Python code (`crate::unlocked`).
-//! The holder counts as the engine's owner, so the thread can call the same
-//! methods as a task, without a round trip through the loop.
+//! releases it before it blocks or runs Python code (`crate::unlocked`). The holder counts as the
+//! engine's owner, so the thread can call the same methods as a task, without a round trip through
+//! the loop.
 //!
 //! Neither side can starve the other. The loop lets the threads that were already waiting go first,
 //! and has priority once further ones have overtaken it (`ztransport_handoff::Lock`). A thread that
@@ -28,7 +28,7 @@ pub(crate) struct LoopGuard<'a>(&'a LoopLock);
 
 impl Drop for LoopGuard<'_> {
     fn drop(&mut self) {
-        // A panic or a fork in code that runs `unlocked` leaves the lock released.
+        // The lock is not taken again after a panic or a fork in code that runs `unlocked`.
         if self.0.is_held() {
             self.0.release();
         }
@@ -55,7 +55,6 @@ impl LoopLock {
 
     /// Return whether the current thread holds the lock and is not the event loop's.
     #[inline]
-    #[pyo3(name = "is_guest")]
     pub(crate) fn is_application_thread(&self) -> bool {
         self.is_held() && !self.0.is_loop(this_thread())
     }

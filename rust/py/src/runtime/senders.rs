@@ -124,12 +124,12 @@ impl Senders {
 
     /// Removes a task that has sent its message or given up. Returns the tokens of the tasks to
     /// wake next.
-    pub(crate) fn leave(&mut self, flow: &Flow, ticket: u64) -> Vec<u64> {
+    pub(crate) fn remove(&mut self, flow: &Flow, ticket: u64) -> Vec<u64> {
         let Some(queue) = self.queues.get_mut(flow) else {
             return Vec::new();
         };
         self.tasks -= usize::from(queue.tasks.remove(&ticket).is_some());
-        // If the leaving task was first in the queue, wake the next one: its message may fit the
+        // If the removed task was first in the queue, wake the next one: its message may fit the
         // available credit even if this task's did not.
         let next = queue.tasks.keys().next();
         match next.map_or(!queue.is_blocked, |next| *next > ticket) {

@@ -9,7 +9,7 @@ use crate::stream::table::StreamRef;
 
 impl StreamCore {
     /// Whether the stream was opened, and may still need to be closed or to get a message.
-    pub(crate) fn is_left_open(&self) -> bool {
+    pub(crate) fn needs_closing(&self) -> bool {
         let engine = self.engine();
         if !engine.is_usable() || engine.is_closed.load(Ordering::Relaxed) {
             return false;
@@ -29,7 +29,7 @@ impl StreamCore {
 
 pub(crate) fn close(stream: &Bound<'_, StreamCore>) -> PyResult<()> {
     let (py, own) = (stream.py(), stream.get());
-    if !own.is_left_open() {
+    if !own.needs_closing() {
         return Ok(());
     }
     own._dropped_streams(py)?.map_or(Ok(()), |all| {
@@ -53,7 +53,7 @@ pub(crate) fn retain(stream: &Bound<'_, StreamCore>) -> PyResult<Option<bool>> {
         Some(_) => {}
     }
     Ok(own.state.with(|state| {
-        state.followed = state.sent;
+        state.upload.checked_count = state.sent;
         if state.finished && state.sent > 0 {
             state.ledger.hold(); // Discarding the handler's messages must not acknowledge these.
         }

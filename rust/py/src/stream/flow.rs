@@ -5,7 +5,7 @@ use std::iter::once;
 
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyWeakrefReference};
+use pyo3::types::PyBytes;
 use ztransport_engine::{NodeKey, Refusal};
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -68,7 +68,8 @@ impl StreamCore {
                     *count += 1;
                 }
                 if (state.reader).is_some_and(|token| core.waiters.get(token).is_some()) {
-                    state.followed = state.sent; // Another task is reading.
+                    // A task that is waiting to read will see the outcome of these messages.
+                    state.upload.checked_count = state.sent;
                 }
                 Ok(())
             });
@@ -140,35 +141,23 @@ impl StreamCore {
         take: impl FnOnce(&mut State) -> Option<T>,
     ) -> PyResult<Option<T>> {
         self.engine().check_caller(py)?;
-        let mut is_new_follower = false;
+        let mut is_first_check = false;
         let (taken, error, progress) = self.state.with(|state| {
             state.ledger.finish();
-            is_new_follower = state.follow();
+            is_first_check = state.note_check();
             let taken = take(state);
             let error = taken.is_none().then(|| state.read_error()).flatten();
-            state.has_read_result = taken.is_some() || error.is_some();
+            state.upload.has_read_result = taken.is_some() || error.is_some();
             if error.is_some() && state.failure.is_some() && !state.is_served {
-                (is_new_follower, state.is_followed_after_finish) = (true, true);
+                (is_first_check, state.upload.is_checked_since_finish) = (true, true);
             }
             (taken, error, state.key.zip(state.ledger.progress()))
         });
-        if is_new_follower {
-            self.note_follower(py);
+        if is_first_check {
+            self.note_checking_task(py);
         }
         self.report(py, progress)?;
         error.map_or(Ok(taken), |error| Err(self.raised(py, &error)))
-    }
-
-    /// Records the current task as the one that looks for the outcome of a finished upload.
-    #[cold]
-    pub(crate) fn note_follower(&self, py: Python<'_>) {
-        let backend = self.engine().backend();
-        if backend.as_application_thread().is_none() {
-            // A callback of the event loop has no task.
-            let task = backend.current_task(py);
-            let weak = task.and_then(|task| PyWeakrefReference::new(&task)).ok();
-            self.state.lock().follower = weak.map(Bound::unbind);
-        }
     }
 
     /// Called before the reader sleeps: has the engine acknowledge all consumed messages, and
@@ -224,7 +213,7 @@ impl StreamCore {
 
     /// Wakes all tasks that wait on a failed stream: for acknowledgements, credit and messages.
     fn wake_everyone(&self, py: Python<'_>) -> PyResult<()> {
-        self.report_end(py)?;
+        self.add_to_end_set(py)?;
         self.wake_acknowledged(py, u64::MAX)?;
         self.engine().with(py, |core| {
             let tokens = core.senders.close(&self.flow());
@@ -233,11 +222,12 @@ impl StreamCore {
         self.wake_reader(py)
     }
 
-    /// Makes the report that `_report_end_to` has asked for, once it is due.
-    pub(crate) fn report_end(&self, py: Python<'_>) -> PyResult<()> {
+    /// Adds the stream's number to the set of `_report_end_to`, if the stream has failed or its peer
+    /// has finished.
+    pub(crate) fn add_to_end_set(&self, py: Python<'_>) -> PyResult<()> {
         let due = self.state.with(|state| {
             let is_due = state.ended || state.failure.is_some();
-            state.end_report.take_if(|_| is_due)
+            state.end_set.take_if(|_| is_due)
         });
         due.map_or(Ok(()), |(ended, number)| ended.bind(py).add(number))
     }
@@ -272,7 +262,7 @@ impl StreamCore {
     /// Records that the peer has finished its side, and wakes the reader.
     pub(crate) fn end_received(&self, py: Python<'_>) -> PyResult<()> {
         self.state.lock().ended = true;
-        self.report_end(py)?;
+        self.add_to_end_set(py)?;
         // A dropped stream waits for this together with its acknowledgements.
         self.wake_acknowledged(py, u64::MAX)?;
         self.wake_reader(py)

@@ -9,13 +9,13 @@ use crate::stream::state::{State, StreamCore, UNPROCESSED};
 
 const LEFT: &str = "the peer has left the stream";
 
-/// How the application leaves a stream.
+/// The way in which the application closes a stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     Normal,
     /// Through an exception.
     Failed,
-    /// The reader to which the stream's messages were forwarded has left, so they stay held.
+    /// The stream is forwarded, and the next hop has sent LEAVE. Its messages stay unacknowledged.
     Forwarded,
 }
 
@@ -60,7 +60,7 @@ impl StreamCore {
         self.report_demand(py)
     }
 
-    /// Tells the peer that its unacknowledged messages stay so. On a handler's stream, the end of
+    /// Sends LEAVE, so that the peer stops waiting for acknowledgements. On a handler's stream, the end of
     /// the handler decides that instead.
     fn stop_acknowledging(&self, py: Python<'_>) -> PyResult<()> {
         let is_owed = |state: &State| !state.is_served && !state.ledger.is_settled();

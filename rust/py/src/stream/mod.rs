@@ -9,6 +9,7 @@ pub(crate) mod progress;
 pub(crate) mod state;
 pub(crate) mod table;
 mod target;
+mod upload;
 
 use std::iter::once;
 use std::sync::OnceLock;
@@ -175,19 +176,19 @@ impl StreamCore {
     /// A gRPC server's headers; `None` until they have arrived or the call has ended.
     #[getter]
     fn headers<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyTuple>>> {
-        let block = self.state.with(|state| {
+        let headers = self.state.with(|state| {
             let has_ended = state.ended || state.failure.is_some();
             let outbound = state.outbound.as_ref()?;
             (outbound.has_headers || has_ended).then(|| outbound.response.headers.clone())
         });
-        (block.map(|block| convert::metadata_tuple(py, block.as_deref()))).transpose()
+        (headers.map(|headers| convert::metadata_tuple(py, headers.as_deref()))).transpose()
     }
 
     /// A gRPC server's trailers; empty until the call has ended.
     #[getter]
     fn trailers<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
-        let block = self.with_outbound(|outbound| outbound.response.trailers.clone());
-        convert::metadata_tuple(py, block.flatten().as_deref())
+        let trailers = self.with_outbound(|outbound| outbound.response.trailers.clone());
+        convert::metadata_tuple(py, trailers.flatten().as_deref())
     }
 
     /// Prepares the stream as a call to a gRPC server. With `has_payload`, the opening payload is
@@ -201,8 +202,8 @@ impl StreamCore {
         let outbound = || Box::new(Outbound::new(first));
         let mut state = self.state.lock();
         state.outbound.get_or_insert_with(outbound);
-        // The opening payload counts as a message, but makes no upload.
-        state.exempt = state.exempt.max(has_payload.into());
+        // The opening payload counts as a sent message, but a call that sends no other is no upload.
+        state.upload.exempt_count = state.upload.exempt_count.max(has_payload.into());
         Ok(())
     }
 
@@ -261,8 +262,8 @@ impl StreamCore {
     /// Adds `number` to `ended` as soon as the stream fails or its peer finishes, which is before
     /// any task can notice that.
     fn _report_end_to(&self, py: Python<'_>, ended: Py<PySet>, number: u64) -> PyResult<()> {
-        let _former = self.state.lock().end_report.replace((ended, number));
-        self.report_end(py)
+        let _former = self.state.lock().end_set.replace((ended, number));
+        self.add_to_end_set(py)
     }
 
     /// Like a wait for `_readable`, but without a task: it ends by appending `number` to the deque
@@ -304,30 +305,32 @@ impl StreamCore {
         self.state.lock().is_unconfirmed_upload()
     }
 
-    /// The task that has looked for that outcome since `finish`, if there is one and it exists.
+    /// The task that has checked the upload's outcome since `finish`; `None` if there is none, or
+    /// it has been collected.
     #[getter]
-    fn _follower<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
-        self.state.lock().follower.as_ref()?.bind(py).upgrade()
+    fn _checking_task<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        let state = self.state.lock();
+        state.upload.checking_task.as_ref()?.bind(py).upgrade()
     }
 
     /// Whether the last read came after the last send, and has ended with a result.
     #[getter]
     fn _has_read_reply(&self) -> bool {
         let state = self.state.lock();
-        state.has_read_result && state.followed == state.sent
+        state.upload.has_read_result && state.upload.checked_count == state.sent
     }
 
-    /// Exempts the messages from confirmation if the stream was followed since `finish`. Any thread
-    /// may call this.
-    fn _exempt_if_followed(&self) {
+    /// Lets the stream's block end without waiting for acknowledgements, if the upload's outcome has
+    /// been checked since `finish`. Any thread may call this.
+    fn _exempt_if_checked(&self) {
         let mut state = self.state.lock();
-        if state.is_followed_after_finish {
-            state.exempt = state.sent;
+        if state.upload.is_checked_since_finish {
+            state.upload.exempt_count = state.sent;
         }
     }
 
-    /// Whether this side has closed its own stream normally, with a message that it has read, and
-    /// has neither held nor acknowledged.
+    /// Whether this side has opened the stream, and has closed it normally without acknowledging the
+    /// last message that it has read. Messages that were read with `hold` do not count.
     #[getter]
     fn _has_withheld(&self) -> bool {
         let state = self.state.lock();
@@ -436,7 +439,9 @@ impl StreamCore {
         let (py, mut sent, mut has_room) = (payloads.py(), 0, true);
         while has_room && sent < payloads.len() {
             let ahead = payloads.iter().skip(sent).take(RUN_MESSAGES_MAX);
-            let run: Vec<_> = ahead.map_while(|one| one.cast_into().ok()).collect();
+            let run: Vec<_> = ahead
+                .map_while(|payload| payload.cast_into().ok())
+                .collect();
             let is_last = sent + run.len().max(1) == payloads.len();
             has_room = if run.is_empty() {
                 // Another buffer than `bytes` may run Python code, so it is not part of a run.
@@ -617,12 +622,12 @@ impl StreamCore {
     /// Returns a waiter that completes when the peer has acknowledged `count` messages; `None` if
     /// it already has.
     fn _acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<Option<Py<Waiter>>> {
-        let (is_first_look, is_reached) = self.state.with(|state| {
-            let is_first_look = count >= state.sent && state.follow();
-            (is_first_look, state.acknowledged >= count)
+        let (is_first_check, is_reached) = self.state.with(|state| {
+            let is_first_check = count >= state.sent && state.note_check();
+            (is_first_check, state.acknowledged >= count)
         });
-        if is_first_look {
-            self.note_follower(py);
+        if is_first_check {
+            self.note_checking_task(py);
         }
         if is_reached {
             return Ok(None);
@@ -657,7 +662,7 @@ impl StreamCore {
         self.leave(py, Exit::Normal)
     }
 
-    /// Closes a forwarded stream as the reader at the next hop has: without a reset, if possible.
+    /// Closes a forwarded stream whose next hop has sent LEAVE, and avoids a reset if possible.
     fn _forward_leave(&self, py: Python<'_>) -> PyResult<()> {
         self.leave(py, Exit::Forwarded)
     }
@@ -669,8 +674,8 @@ impl StreamCore {
 
     /// Whether the stream still needs closing if it is dropped. Any thread may read this.
     #[getter]
-    fn _is_left_open(&self) -> bool {
-        self.is_left_open()
+    fn _needs_closing(&self) -> bool {
+        self.needs_closing()
     }
 
     /// The number of messages that were read.
@@ -817,7 +822,7 @@ impl StreamCore {
     fn metadata_block(&self) -> &[u8] {
         self.received_metadata
             .get()
-            .map_or(&self.metadata, |block| block)
+            .map_or(&self.metadata, |received| received)
     }
 
     fn response<'py>(&self, py: Python<'py>) -> PyResult<Response<'_, 'py>> {

@@ -16,7 +16,7 @@ impl StreamCore {
     }
 }
 
-/// Tells a peer when the unacknowledged messages of its forwarded streams last moved (W-103).
+/// Reports to a peer when the unacknowledged messages of its forwarded streams last moved (W-103).
 pub(crate) fn answer_inquiry(engine: &Bound<'_, Engine>, from: ConnectionKey) -> PyResult<()> {
     let py = engine.py();
     let streams: Vec<_> = engine.get().with(py, |core| {

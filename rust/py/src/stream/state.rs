@@ -25,6 +25,7 @@ use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::notifier::Notifier;
 use crate::runtime::senders::Flow;
+use crate::stream::upload::Upload;
 
 pub(crate) const UNPROCESSED: &str = "the peer has left the stream without processing all messages";
 
@@ -54,18 +55,7 @@ pub(crate) struct State {
     pub(crate) has_sender_seen_failure: bool,
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
-    /// The value of `sent` when the application last looked for the outcome of its messages: by
-    /// reading, or by waiting for the acknowledgement of all.
-    pub(crate) followed: u64,
-    /// Whether the application has looked for that outcome since it has finished, or has read the
-    /// stream's failure.
-    pub(crate) is_followed_after_finish: bool,
-    /// The task that has done so. An application thread has none.
-    pub(crate) follower: Option<Py<PyWeakrefReference>>,
-    /// Whether the last read has ended with a message, the stream's end or its failure.
-    pub(crate) has_read_result: bool,
-    /// The number of sent messages for whose acknowledgement the end of the block does not wait.
-    pub(crate) exempt: u64,
+    pub(crate) upload: Upload,
     /// Whether a task sends a unit of parts, or waits to.
     pub(crate) has_part_senders: bool,
     pub(crate) reader: Option<u64>,
@@ -83,7 +73,7 @@ pub(crate) struct State {
     pub(crate) openers: Vec<Py<Ticket>>,
     pub(crate) outbound: Option<Box<Outbound>>,
     /// A set, and the number that is added to it when the stream fails or its peer finishes.
-    pub(crate) end_report: Option<(Py<PySet>, u64)>,
+    pub(crate) end_set: Option<(Py<PySet>, u64)>,
 }
 
 /// How one task that reads many streams learns that this one is readable.
@@ -102,7 +92,7 @@ impl Traverse for State {
                 .as_ref()
                 .and_then(|call| call.moved_to.as_ref()),
         )?;
-        visit.call(self.end_report.as_ref().map(|(ended, _)| ended))?;
+        visit.call(self.end_set.as_ref().map(|(ended, _)| ended))?;
         gc::report(visit, &[&self.sink, &self.openers])
     }
 }
@@ -265,28 +255,6 @@ impl State {
         (self.report_failure())
             .or(is_complete.then_some(StreamError::Finished))
             .or_else(|| self.peer_left.then(left))
-    }
-
-    /// Whether the application has opened this stream and sent messages whose outcome it does not
-    /// know. Until it finishes, it is enough that any task has looked for that outcome.
-    pub(crate) fn is_unconfirmed_upload(&self) -> bool {
-        let is_given_up = self.left || matches!(self.failure, Some(StreamError::Closed));
-        let (followed, is_failure_seen) = match self.finished {
-            true => (0, self.has_sender_seen_failure),
-            false => (self.followed, self.is_failure_raised),
-        };
-        self.sent > self.acknowledged.max(self.exempt).max(followed)
-            && !(self.is_served || is_given_up || is_failure_seen)
-    }
-
-    /// Records that the application looks for the outcome of its messages. Returns whether this is
-    /// the first look at a finished upload, whose task must then be recorded.
-    #[inline]
-    pub(crate) fn follow(&mut self) -> bool {
-        self.followed = self.sent;
-        self.finished
-            && !std::mem::replace(&mut self.is_followed_after_finish, true)
-            && self.is_unconfirmed_upload()
     }
 
     /// Returns the stream's failure, if any, and records that the application has seen it.

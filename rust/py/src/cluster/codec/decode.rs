@@ -70,8 +70,13 @@ fn members<'py>(
     let py = class.py();
     // A named tuple's own `__new__` is Python code that makes this same call.
     let new = py.get_type::<PyTuple>().getattr("__new__")?;
-    let members = summaries.map(|one| {
-        let fields = (one.sid, state_name(one.state), one.incarnation, one.version);
+    let members = summaries.map(|member| {
+        let fields = (
+            member.sid,
+            state_name(member.state),
+            member.incarnation,
+            member.version,
+        );
         new.call1((class, fields))
     });
     PyTuple::new(py, members.collect::<PyResult<Vec<_>>>()?)

@@ -18,7 +18,7 @@ use crate::errors;
 
 const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
 
-/// The first capacity of a body: the largest that the allocator serves from its thread's cache.
+/// A body's initial capacity, which is the largest that the allocator serves from its thread's cache.
 const BODY_BYTES_FIRST: usize = 1_024;
 
 /// Encode gossip messages as a datagram body. A body that would not decode again is refused.

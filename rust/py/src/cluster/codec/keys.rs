@@ -14,7 +14,7 @@ use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing, SenderKey};
 /// The most cluster keys that a thread keeps. The least recently used one is evicted.
 const CLUSTER_KEYS_MAX: usize = 8;
 
-/// The most sender keys that a thread keeps, of about 650 bytes each. Then all are evicted.
+/// The most sender keys that a thread keeps, of about 650 bytes each. A further one evicts all.
 const SENDER_KEYS_MAX: usize = 16_384;
 
 thread_local! {
