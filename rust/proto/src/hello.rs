@@ -8,18 +8,7 @@ use crate::limits::*;
 /// The protocol version that this crate implements.
 pub const VERSION: u16 = 1;
 
-/// The capability bit of a node that returns flow-control credit for a stream's bytes independently
-/// of acknowledging its messages (W-31).
-pub const BYTE_CREDIT: u64 = 1;
-
-/// The capability bit of a node that understands the frame LAZY (W-96).
-pub const LAZY_ACK: u64 = 2;
-
-/// The capability bit of a node that understands the flag REFUSED on STREAM_RESET (W-97).
-pub const STREAM_REFUSAL: u64 = 4;
-
-/// The capability bit of a node that accepts gossip after its own GOAWAY (W-99).
-pub const LATE_GOSSIP: u64 = 8;
+// The capability bits 0 to 3 are reserved: 0.15.0 sets them, so they can get no new meaning.
 
 /// The mark of a dialer that has opened this connection only for gossip (W-98).
 pub const GOSSIP_ONLY: u64 = 16;
@@ -29,10 +18,6 @@ pub const STAND_IN: u64 = 32;
 
 /// The capability bit of a node that understands the frame LEAVE (W-101).
 pub const STREAM_LEAVE: u64 = 64;
-
-/// The capability bits that this side sets on every connection. It assumes the first four of every
-/// peer, but a peer of 0.14.0 uses an extension only if it sees the bit.
-const CAPABILITIES: u64 = BYTE_CREDIT | LAZY_ACK | STREAM_REFUSAL | LATE_GOSSIP | STREAM_LEAVE;
 
 /// The local node's identity and limits, which it advertises in HELLO.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +68,7 @@ pub struct Hello {
     pub metadata_bytes_max: u32,
     /// The peer closes the connection if it receives nothing for this long.
     pub liveness_timeout_ms: u32,
-    /// Bit flags for the protocol extensions that the peer supports, such as [`BYTE_CREDIT`].
+    /// Bit flags for the protocol extensions that the peer supports, such as [`STREAM_LEAVE`].
     pub capabilities: u64,
     /// The roles of the peer's node.
     pub roles: Vec<String>,
@@ -315,7 +300,7 @@ pub(crate) fn encode_marked(settings: &Settings, marks: u64) -> Vec<u8> {
     put(&mut body, tag::NODE_ID, &[node_id.as_bytes()]);
     put(&mut body, tag::ADVERTISE, &[advertise.as_bytes()]);
     put_limits(&mut body, limits);
-    let capabilities = (CAPABILITIES | marks).to_le_bytes();
+    let capabilities = (STREAM_LEAVE | marks).to_le_bytes();
     put(&mut body, tag::CAPABILITIES, &[&capabilities]);
     put_roles(&mut body, roles);
     if *instance != 0 {

@@ -7,8 +7,8 @@ pub const REACH_DATAGRAM: u8 = 1;
 /// Bit of [`Profile::reach`]: the member receives gossip over the transport's connections.
 pub const REACH_STREAM: u8 = 2;
 /// Bit of [`Profile::reach`]: the member advertises a key fingerprint. Unlike the fingerprint, the
-/// bit survives when a program relays the description with the public codec. An observer of 0.14.0
-/// leaves a rotation early if it does not see the bit.
+/// bit survives when a program relays the description with the public codec. A rotation then
+/// waits for the fingerprint, instead of assuming that the keys match.
 pub const REACH_FINGERPRINT: u8 = 4;
 /// The reserved property that marks a member as an observer, for which key rotations do not wait.
 pub const OBSERVER_PROPERTY: &str = "zt/observer";

@@ -192,14 +192,6 @@ fn w_96_a_reader_learns_that_laziness_has_ended() {
 }
 
 #[test]
-fn w_96_hello_advertises_the_extensions_that_a_peer_of_0_14_0_looks_for() {
-    let pair = Pair::with_subject(Limits::default());
-    for end in [&pair.dialer, &pair.acceptor] {
-        assert_eq!(end.connection.peer().unwrap().capabilities & 0b1111, 0b1111);
-    }
-}
-
-#[test]
 fn w_96_lazy_frames_flood_only_beyond_two_for_each_stream() {
     let mut pair = Pair::with_subject(Limits::default());
     let ids = [(); 1_000].map(|()| upload(&mut pair, &[]));

@@ -73,8 +73,8 @@ impl StreamCore {
         if (self.engine()).with(py, |core| core.engine.stream_leave(on, id))? {
             return Ok(());
         }
-        // gRPC and ztransport 0.14.0 can only be sent an acknowledgement or a reset. A reset would
-        // cancel a handler that works on after its reply.
+        // A gRPC peer can only be sent an acknowledgement or a reset. A reset would cancel a
+        // handler that works on after its reply.
         if self.state.lock().ledger.is_holding() {
             let fault = Fault::new(FaultCode::Cancelled, Retry::Unknown, UNPROCESSED);
             return self.reset(py, &fault);
