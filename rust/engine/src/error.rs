@@ -7,7 +7,7 @@ use ztransport_proto::event::SendError;
 use ztransport_tls as tls;
 
 /// The kind of a [`Failure`]: one variant for each thing a caller handles differently.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::EnumIter)]
 #[non_exhaustive]
 pub enum FailureKind {
     /// The address is in use, or this user may not bind it.
@@ -25,21 +25,25 @@ pub enum FailureKind {
     /// The TLS handshake or the exchange of HELLO did not finish in time.
     HandshakeTimeout,
     /// A limit was reached. The string is its name, such as `connections_max`.
+    #[strum(disabled)]
     Limit(&'static str),
     /// The connection was closed because a message had stopped arriving, at this side or at the
     /// peer. The string is the close reason.
+    #[strum(disabled)]
     MessageStalled(&'static str),
     /// A system call failed with this errno.
     Os(i32),
     /// Nothing was received from the peer within the liveness timeout.
     PeerSilent,
     /// The peer violated the protocol. The string is a stable name for the violation.
+    #[strum(disabled)]
     Protocol(&'static str),
     /// The peer is shutting down.
     ShuttingDown,
     /// The peer left our output unread for longer than `write_stall_ms`.
     SlowConsumer,
     /// TLS failed.
+    #[strum(disabled)]
     Tls(tls::ErrorKind),
     /// The peer's protocol lacks the requested feature.
     Unsupported,

@@ -69,7 +69,7 @@ impl std::error::Error for Misuse {}
 
 /// The reason for dropping a received datagram. Dropping one only increments a counter in the
 /// statistics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::VariantArray)]
 #[repr(u8)]
 pub enum Drop {
     /// The datagram is shorter than a header and tag, or longer than the maximum.
@@ -99,20 +99,6 @@ pub enum Drop {
 }
 
 impl Drop {
-    /// All reasons, in the order of their counters in the statistics.
-    pub const ALL: [Self; 10] = [
-        Self::Length,
-        Self::Header,
-        Self::Epoch,
-        Self::Reflected,
-        Self::Replay,
-        Self::Retired,
-        Self::Forged,
-        Self::Malformed,
-        Self::UnknownSender,
-        Self::Departed,
-    ];
-
     /// The name under which the statistics count datagrams dropped for this reason.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -142,13 +128,6 @@ impl std::error::Error for Drop {}
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn drop_reasons_are_listed_in_counter_order() {
-        for (index, reason) in Drop::ALL.into_iter().enumerate() {
-            assert_eq!(reason as usize, index);
-        }
-    }
 
     #[test]
     fn misuse_messages_name_the_remedy() {

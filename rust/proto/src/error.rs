@@ -29,7 +29,7 @@ pub enum Blame {
 }
 
 /// The reason for which a connection closes. Statistics count closed connections by its name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, strum::VariantArray)]
 pub enum Reason {
     /// The first bytes are not the ZT/1 preface.
     BadPreface,
@@ -80,33 +80,6 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Every reason.
-    pub const ALL: [Self; 23] = [
-        Self::BadPreface,
-        Self::BadHello,
-        Self::BadVersion,
-        Self::WrongCluster,
-        Self::IdentityNotAllowed,
-        Self::NoHello,
-        Self::UnknownFrame,
-        Self::BadFlags,
-        Self::BadFrame,
-        Self::WrongState,
-        Self::Oversize,
-        Self::OverWindow,
-        Self::BadCredit,
-        Self::BadSubject,
-        Self::UnknownIds,
-        Self::Flood,
-        Self::SlowFrame,
-        Self::AssemblyFull,
-        Self::Truncated,
-        Self::Silent,
-        Self::PeerFault,
-        Self::NotGrpc,
-        Self::ShuttingDown,
-    ];
-
     /// The label under which statistics count this reason.
     #[must_use]
     pub const fn name(self) -> &'static str {

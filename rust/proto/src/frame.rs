@@ -1,5 +1,7 @@
 //! The wire format of ZT/1 frames: the header, types, flags and the bodies of control frames.
 
+use strum::VariantArray;
+
 use crate::buffer::Reader;
 use crate::error::{Error, Reason};
 use crate::fault::{FaultCode, Retry};
@@ -19,7 +21,7 @@ pub const CONTINUED: u8 = 1 << 2;
 pub const REFUSED: u8 = 1 << 3;
 
 /// The type of a frame (W-6).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, strum::VariantArray)]
 #[repr(u8)]
 pub enum Kind {
     /// The first frame of each side, with its identity and limits.
@@ -60,31 +62,12 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Every frame type, in the order of their wire numbers, which are 1 to 17.
-    pub const ALL: [Self; 17] = [
-        Self::Hello,
-        Self::Subject,
-        Self::Request,
-        Self::Reply,
-        Self::Fault,
-        Self::Cancel,
-        Self::Send,
-        Self::StreamOpen,
-        Self::StreamData,
-        Self::StreamEnd,
-        Self::StreamReset,
-        Self::Credit,
-        Self::Ping,
-        Self::Pong,
-        Self::GoAway,
-        Self::Confirm,
-        Self::Blocked,
-    ];
-
     /// Decodes a frame type; `None` if the number is not defined.
     #[must_use]
     pub fn from_wire(kind: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(kind).wrapping_sub(1)).copied()
+        Self::VARIANTS
+            .get(usize::from(kind).wrapping_sub(1))
+            .copied()
     }
 }
 

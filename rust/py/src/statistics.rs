@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
+use strum::VariantArray;
 use ztransport_grpc::{LATENCY_BOUNDS_MICROS, MethodCounters, STATUS_NAMES, Server};
 use ztransport_proto::flow_control::Limit;
 use ztransport_proto::statistics as proto;
@@ -57,7 +58,7 @@ pub(crate) fn close_reasons() -> BTreeSet<&'static str> {
 /// Return every key that `NodeStatistics.long_waits` can have.
 #[pyfunction]
 pub(crate) fn wait_limits() -> BTreeSet<&'static str> {
-    Limit::ALL.map(Limit::name).into()
+    Limit::VARIANTS.iter().map(|limit| limit.name()).collect()
 }
 
 /// The load of all connections with one peer name. Python receives it as a dictionary.

@@ -21,7 +21,7 @@ pub enum Fault {
 }
 
 /// The cause of an error.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::EnumIter)]
 pub enum ErrorKind {
     /// A certificate does not chain to a trusted CA.
     UntrustedIssuer,

@@ -1,5 +1,7 @@
 //! A member's counters.
 
+use strum::VariantArray;
+
 use crate::error::Drop;
 
 /// A member's counters since its start. Byte counts include headers and tags.
@@ -14,7 +16,7 @@ pub struct Statistics {
     /// Total size of the datagrams received.
     pub bytes_received: u64,
     /// Received datagrams that were dropped, indexed by reason.
-    pub dropped: [u64; Drop::ALL.len()],
+    pub dropped: [u64; Drop::VARIANTS.len()],
     /// Outgoing datagrams that were discarded because the output queue was full.
     pub output_dropped: u64,
     /// Rumours written into datagrams.

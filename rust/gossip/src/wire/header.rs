@@ -1,5 +1,7 @@
 //! The unencrypted header of a datagram.
 
+use strum::VariantArray;
+
 use crate::limits::{COUNTER_MAX, HEADER_BYTES};
 
 /// The first byte of every datagram.
@@ -7,7 +9,7 @@ pub(super) const MAGIC: u8 = 0x5A;
 const VERSION: u8 = 1;
 
 /// The kind of a datagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
 #[repr(u8)]
 pub enum Kind {
     /// A sealed datagram between members.
@@ -26,15 +28,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 6] = [
-        Self::Sealed,
-        Self::Hello,
-        Self::HelloReply,
-        Self::Plain,
-        Self::PlainHello,
-        Self::PlainHelloReply,
-    ];
-
     /// Whether datagrams of this kind are plaintext.
     #[must_use]
     pub const fn is_plain(self) -> bool {
@@ -90,7 +83,7 @@ impl Header {
         if bytes[0] != MAGIC || bytes[1] >> 4 != VERSION || bytes[3] != 0 {
             return None;
         }
-        let kind = *Kind::ALL.get(usize::from(bytes[1] & 0x0F))?;
+        let kind = *Kind::VARIANTS.get(usize::from(bytes[1] & 0x0F))?;
         let sid = u64::from_le_bytes(*bytes[4..].first_chunk()?);
         let counter = u64::from_le_bytes(*bytes[10..].first_chunk()?) >> 16;
         (sid != 0 && counter != 0).then_some(Self {
@@ -110,8 +103,8 @@ mod tests {
 
     #[test]
     fn g_2_a_header_round_trips_in_eighteen_bytes() {
-        for (kind, counter) in Kind::ALL
-            .into_iter()
+        for (&kind, counter) in Kind::VARIANTS
+            .iter()
             .zip([1, 2, 255, 256, 1 << 40, COUNTER_MAX])
         {
             let header = Header {

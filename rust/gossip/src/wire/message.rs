@@ -12,7 +12,7 @@ use super::{Address, Properties};
 
 /// A member's state. Between two reports with the same generation and incarnation number, the later
 /// variant wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::VariantArray)]
 #[repr(u8)]
 pub enum State {
     /// The member is not known to have failed a probe.
@@ -26,8 +26,6 @@ pub enum State {
 }
 
 impl State {
-    pub(super) const ALL: [Self; 4] = [Self::Alive, Self::Suspect, Self::Dead, Self::Left];
-
     /// Whether the member counts as part of the cluster ("present"): it is alive or suspected.
     #[inline]
     #[must_use]

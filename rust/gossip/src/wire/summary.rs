@@ -1,5 +1,7 @@
 //! Member states in anti-entropy responses.
 
+use strum::VariantArray;
+
 use super::cursor::{Reader, incarnation, put_varint, sid};
 use super::{Malformed, State};
 
@@ -74,7 +76,7 @@ fn summary(reader: &mut Reader<'_>) -> Result<Summary, Malformed> {
     let unknown = Malformed("a member's state is not known");
     Ok(Summary {
         sid,
-        state: *State::ALL.get(usize::from(state)).ok_or(unknown)?,
+        state: *State::VARIANTS.get(usize::from(state)).ok_or(unknown)?,
         incarnation: incarnation(reader)?,
         version: incarnation(reader)?,
     })

@@ -61,7 +61,7 @@ pub(crate) const LAZY_DELAY_MS: u64 = 180;
 pub const LONG_WAIT_MS: u64 = 2_000;
 
 /// The limit that blocks a sender or a stream handler.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, strum::VariantArray)]
 pub enum Limit {
     /// The limit on the bytes in flight on the connection, or one flow's share of it.
     ConnectionBytes,
@@ -91,22 +91,6 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// Every limit.
-    pub const ALL: [Self; 12] = [
-        Self::ConnectionBytes,
-        Self::Window,
-        Self::RequestCount,
-        Self::SubjectCount,
-        Self::StreamCount,
-        Self::Subjects,
-        Self::HandlerBytes,
-        Self::Calls,
-        Self::Streams,
-        Self::Openings,
-        Self::SendBuffer,
-        Self::Connection,
-    ];
-
     /// The limit's label in statistics: the name of its setting, if it has one.
     #[must_use]
     pub const fn name(self) -> &'static str {

@@ -1,5 +1,6 @@
 //! The ZT/1 handshake: the preface, HELLO, and what a dialer may send before the acceptor's HELLO.
 
+use strum::VariantArray;
 use ztransport_proto::error::Error;
 use ztransport_proto::frame::{Kind, LAST, PREFACE};
 use ztransport_proto::hello::{self, Hello};
@@ -375,7 +376,7 @@ fn w_12_a_dialer_may_send_up_to_64_requests_before_the_peers_hello_arrives() {
 
 #[test]
 fn w_12_frames_before_hello_close_the_connection() {
-    for kind in Kind::ALL {
+    for &kind in Kind::VARIANTS {
         for role in [Role::Dialer, Role::Acceptor] {
             let mut end = End::new(role, settings("x", Limits::default()));
             if role == Role::Acceptor {

@@ -1,5 +1,6 @@
 //! Tests which frame types, flags and header fields a connection accepts in each state.
 
+use strum::VariantArray;
 use ztransport_proto::frame::{CONTINUED, Kind, LAST, METADATA, PREFACE};
 use ztransport_proto::table::{Phase, Verdict, decide};
 use ztransport_proto::{Limits, Role, State, Time};
@@ -141,7 +142,11 @@ fn w_5_subject_and_id_must_be_nonzero_exactly_where_the_frame_type_uses_them() {
         _ => vec![(0, 9)],
     };
     let mut pairs = 0;
-    for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Hello) {
+    for kind in Kind::VARIANTS
+        .iter()
+        .copied()
+        .filter(|kind| *kind != Kind::Hello)
+    {
         for (subject, id) in set(1, 9) {
             let flags = if allowed_flags(kind).contains(&LAST) {
                 LAST
