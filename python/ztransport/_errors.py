@@ -86,6 +86,9 @@ class Error(Exception):
 
     _is_passed_on = False
 
+    _defect: Literal["bad_gateway", "reply_count"] | None = None
+    """Set by the gRPC client for HTTP 502 to 504, or a wrong number of replies to a unary call."""
+
     _operator_remedy = ""
     """Set if only an edge's operator can prevent this error. It is logged there, and not sent."""
 

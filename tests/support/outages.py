@@ -136,7 +136,9 @@ class Server:
         is_shed = self._random.random() < state.shed
         is_full = not self._idle and len(self._queue) >= state.queue
         if self.has_sidecar and (state.is_down or is_shed or is_full):
-            return zt.ConnectionLost("the server answered HTTP 503", "unknown")
+            error = zt.ConnectionLost("the server answered HTTP 503", "unknown")
+            error._defect = "bad_gateway"
+            return error
         if is_check and state.is_down:
             return NOT_SERVING
         reasons = [

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import math
-import re
 from typing import TYPE_CHECKING, Final, Literal
 
 from ztransport._core.health import CHECK, NOT_SERVING
-from ztransport._errors import Closed, ConnectionLost, DeadlineExceeded, Error, Rejected
+from ztransport._errors import Closed, DeadlineExceeded, Error, Rejected
 from ztransport._group.balancer import FAILURES_MAX
 from ztransport._ztransport import Notifier
 
@@ -65,11 +64,6 @@ _UNAVAILABLE: Final = 14
 APPLICATION_STATUSES: Final = frozenset((3, 5, 6, 9, 10, 11, 15))
 """The statuses that gRPC's libraries never generate, such as ``NOT_FOUND``. A proxy may send any
 other without reaching its server.
-"""
-
-_BAD_GATEWAY: Final = re.compile("the server answered HTTP 50[234]")
-"""The gRPC client's errors for these responses, which have the class of a lost connection.
-rust/grpc/src/client/outcome.rs writes them.
 """
 
 
@@ -235,7 +229,7 @@ def is_unavailable(error: BaseException) -> bool:
     """Whether an error may be that of a proxy that is full, or has given up on its server."""
     if isinstance(error, Rejected):
         return error.code in (_UNAVAILABLE, _DEADLINE_EXCEEDED)
-    return isinstance(error, ConnectionLost) and _BAD_GATEWAY.match(error.cause) is not None
+    return isinstance(error, Error) and error._defect == "bad_gateway"
 
 
 def _unanswered_probe(peer: Peer) -> int:

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::fault::{FaultCode, Retry};
+use crate::fault::{Defect, FaultCode, Retry};
 pub use crate::payload::{Body, DeferredBytes, Metadata, Payload};
 use crate::time::Time;
 
@@ -73,6 +73,8 @@ pub enum Event {
         retry: Retry,
         /// The error message, in UTF-8.
         text: Payload,
+        /// What was wrong with a gRPC server's response, if callers act on that.
+        defect: Option<Defect>,
     },
     /// The deadline of our request passed. The codec cancels it at the peer, if the protocol
     /// allows.
@@ -150,6 +152,8 @@ pub enum Event {
         retry: Retry,
         /// The status message, UTF-8.
         text: Payload,
+        /// What was wrong with a gRPC server's response, if callers act on that.
+        defect: Option<Defect>,
     },
     /// The peer's application has consumed the first `count` of our messages on a stream.
     StreamAcknowledged {

@@ -119,6 +119,16 @@ impl fmt::Display for FaultCode {
     }
 }
 
+/// A defect that the gRPC client has found in a response, and that no fault code tells from others.
+/// It never crosses the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// A proxy has answered with HTTP 502, 503 or 504.
+    BadGateway,
+    /// A unary call has got no reply, or several.
+    ReplyCount,
+}
+
 /// Whether it is safe to retry a failed request. Every FAULT frame carries this class (W-42).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Retry {

@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyList, PyModule};
 use ztransport_engine::{Failure, FailureKind, Refusal};
-use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::fault::{Defect, FaultCode, Retry};
 use ztransport_tls::ErrorKind;
 
 use crate::unlocked::unlocked;
@@ -268,6 +268,17 @@ pub(crate) fn fault(py: Python<'_>, code: FaultCode, retry: Retry, text: &str) -
         | FaultCode::Other(_) => "HandlerFailure",
     };
     with_remedy(py, error(py, name, text, Some(retry)), fault_remedy(code))
+}
+
+/// Sets an exception's `_defect`, by which groups and the edge recognise a gRPC response's defect.
+pub(crate) fn with_defect(py: Python<'_>, made: PyErr, defect: Option<Defect>) -> PyErr {
+    let name = match defect {
+        None => return made,
+        Some(Defect::BadGateway) => "bad_gateway",
+        Some(Defect::ReplyCount) => "reply_count",
+    };
+    let marked = made.value(py).setattr(intern!(py, "_defect"), name);
+    marked.err().unwrap_or(made)
 }
 
 fn fault_remedy(code: FaultCode) -> &'static str {

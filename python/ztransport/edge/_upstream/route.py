@@ -73,11 +73,6 @@ _METHOD: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 method is meant.
 """
 
-_REPLY_COUNT: Final = re.compile("the server sent (several replies|no reply) to a unary call")
-"""The gRPC client's errors for a wrong number of replies, which have no status of their own.
-rust/grpc/src/client/call.rs writes them.
-"""
-
 
 class Attempts(calls.Call):
     """The attempts to forward one call to an upstream server.
@@ -253,8 +248,9 @@ def _remedy(error: Error) -> str:
 
 def _unary_advice(call: Call, error: Error) -> str:
     """Return the cause and the remedy if a declared unary method has streamed."""
-    if call.method not in ZEEBE_METHODS and (found := _REPLY_COUNT.search(error.cause)):
-        return f"{found[0]}; if the method streams, remove it from the edge's --unary"
+    if call.method not in ZEEBE_METHODS and error._defect == "reply_count":
+        cause, _, _ = error.cause.partition(":")  # The rest is advice for a program.
+        return f"{cause}; if the method streams, remove it from the edge's --unary"
     return ""
 
 

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use h2::{Reason, SendStream};
 use ztransport_proto::event::{Body, Event, Metadata, Payload};
-use ztransport_proto::fault::FaultCode;
+use ztransport_proto::fault::{Defect, FaultCode};
 use ztransport_proto::statistics::Traffic;
 use ztransport_proto::time::Time;
 
@@ -214,9 +214,8 @@ impl Call {
             }
             (Part::Message(message), Some(_)) => {
                 if self.reply.replace(message).is_some() {
-                    // `_REPLY_COUNT` in Python's `edge/_upstream/route.py` matches this text.
                     let text = "the server sent several replies to a unary call: open a stream";
-                    return Err(Fault::local(INTERNAL, text));
+                    return Err(Fault::local(INTERNAL, text).with(Defect::ReplyCount));
                 }
             }
             (Part::Message(message), None) => {
@@ -255,8 +254,8 @@ impl Call {
             (with.events).extend([Event::StreamEnd { id }, Event::StreamClosed { id }]);
             return Ok(());
         };
-        // `_REPLY_COUNT` in Python's `edge/_upstream/route.py` matches this text.
-        let missing = || Fault::local(INTERNAL, "the server sent no reply to a unary call");
+        let text = "the server sent no reply to a unary call";
+        let missing = || Fault::local(INTERNAL, text).with(Defect::ReplyCount);
         let reply = self.reply.take().ok_or_else(missing)?;
         with.traffic.replies.add(reply.len());
         self.deliver_metadata(trailers, with.events);
@@ -288,7 +287,12 @@ impl Call {
         events: &mut Vec<Event>,
     ) {
         self.deliver_metadata(trailers, events);
-        let Fault { code, retry, text } = fault;
+        let Fault {
+            code,
+            retry,
+            text,
+            defect,
+        } = fault;
         let text = Payload::Whole(text.into_bytes().into());
         events.push(match self.token {
             Some(token) => Event::Fault {
@@ -296,12 +300,14 @@ impl Call {
                 code,
                 retry,
                 text,
+                defect,
             },
             None => Event::StreamFailed {
                 id: self.id,
                 code,
                 retry,
                 text,
+                defect,
             },
         });
     }

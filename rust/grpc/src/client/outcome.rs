@@ -2,7 +2,7 @@
 
 use h2::Reason;
 use http::StatusCode;
-use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::fault::{Defect, FaultCode, Retry};
 
 use crate::status::{
     CANCELLED, INTERNAL, PERMISSION_DENIED, RESOURCE_EXHAUSTED, Status, UNAUTHENTICATED,
@@ -15,12 +15,22 @@ pub(super) struct Fault {
     pub(super) code: FaultCode,
     pub(super) retry: Retry,
     pub(super) text: String,
+    pub(super) defect: Option<Defect>,
 }
 
 impl Fault {
     pub(super) fn new(code: FaultCode, retry: Retry, text: impl Into<String>) -> Self {
-        let text = text.into();
-        Self { code, retry, text }
+        Self {
+            code,
+            retry,
+            text: text.into(),
+            defect: None,
+        }
+    }
+
+    pub(super) fn with(mut self, defect: Defect) -> Self {
+        self.defect = Some(defect);
+        self
     }
 
     /// Converts an error status that the server sent. Only such a status shows that the call
@@ -79,7 +89,6 @@ impl Fault {
             StatusCode::TOO_MANY_REQUESTS => "call less often",
             _ => "check that a gRPC server is running at this address",
         };
-        // `_BAD_GATEWAY` in Python's `_group/health.py` matches this text.
         let text = format!("the server answered HTTP {status}, not gRPC: {remedy}");
         let code = match status.as_u16() {
             400 => INTERNAL,
@@ -88,7 +97,10 @@ impl Fault {
             404 => UNIMPLEMENTED,
             429 => UNAVAILABLE,
             431 => RESOURCE_EXHAUSTED,
-            502..=504 => return Self::new(FaultCode::Unavailable, Retry::Unknown, text),
+            502..=504 => {
+                return Self::new(FaultCode::Unavailable, Retry::Unknown, text)
+                    .with(Defect::BadGateway);
+            }
             _ => UNKNOWN,
         };
         Self::local(code, text)

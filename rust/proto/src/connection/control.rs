@@ -85,6 +85,7 @@ impl Connection {
                 code,
                 retry,
                 text,
+                defect: None,
             });
         }
         Ok(())

@@ -273,6 +273,7 @@ impl Connection {
                         code,
                         retry,
                         text,
+                        defect: None,
                     });
                 }
             }
@@ -301,6 +302,7 @@ fn fault(token: u64, status: u8, detail: &[u8]) -> Event {
         code,
         retry,
         text,
+        defect: None,
     }
 }
 

@@ -120,7 +120,8 @@ fn w_21_a_failed_request_reports_its_error_code_retry_safety_and_text_to_the_cal
             token: 7,
             code,
             retry: Retry::Failed,
-            text
+            text,
+            defect: None
         }
     );
 }

@@ -279,6 +279,7 @@ impl Replay {
                 code: why,
                 retry: class,
                 text,
+                ..
             } => {
                 format!(
                     "fault {token} {} {} {}",

@@ -263,6 +263,7 @@ impl Turn<'_, '_> {
                 code,
                 retry,
                 text,
+                defect,
             } => {
                 let error = match code {
                     // A caller that had cancelled would get no event. So the peer has cancelled the
@@ -270,6 +271,7 @@ impl Turn<'_, '_> {
                     FaultCode::Cancelled => errors::expired(self.py),
                     _ => errors::fault(self.py, code, retry, &convert::text(batch.bytes(&text))),
                 };
+                let error = errors::with_defect(self.py, error, defect);
                 std::mem::take(&mut self.response).attach(error.value(self.py))?;
                 self.complete(token, Err(error))
             }

@@ -177,8 +177,9 @@ pub(crate) fn handle(
             code,
             retry,
             text,
+            defect,
         } => {
-            let why = StreamError::Failed(code, retry, convert::text(batch.bytes(&text)));
+            let why = StreamError::Failed(code, retry, convert::text(batch.bytes(&text)), defect);
             let stream = forget(engine, (connection, id))?;
             apply(engine, behind, stream, |stream| {
                 outbound::failed(stream, why)

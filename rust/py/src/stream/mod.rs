@@ -218,7 +218,7 @@ impl StreamCore {
     /// Fails a refused gRPC call with `error`, because it cannot be retried.
     fn _give_up(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
         let fault = faults::to_fault(error, true);
-        let why = StreamError::Failed(fault.code, Retry::NotStarted, fault.text);
+        let why = StreamError::Failed(fault.code, Retry::NotStarted, fault.text, None);
         self.fail(error.py(), why)
     }
 

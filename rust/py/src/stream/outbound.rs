@@ -108,7 +108,7 @@ pub(crate) fn failed(stream: &Bound<'_, StreamCore>, why: StreamError) -> PyResu
     let (py, own) = (stream.py(), stream.get());
     let is_repeatable = own.with_outbound(|outbound| {
         outbound.is_refused = outbound.replay.messages().is_some()
-            && matches!(why, StreamError::Failed(code, retry, _) if outbound.retries.allow(code, retry));
+            && matches!(why, StreamError::Failed(code, retry, ..) if outbound.retries.allow(code, retry));
         outbound.is_refused
     });
     if is_repeatable != Some(true) {

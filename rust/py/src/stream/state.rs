@@ -9,7 +9,7 @@ use pyo3::types::{PyBytes, PyMemoryView, PySet, PyString, PyWeakrefReference};
 use ztransport_engine::Failure;
 use ztransport_grpc::{Replay, Retries};
 use ztransport_proto::event::Metadata;
-use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::fault::{Defect, FaultCode, Retry};
 use ztransport_proto::flow_control::StreamLedger;
 use ztransport_proto::time::Time;
 
@@ -165,7 +165,7 @@ pub(crate) enum StreamError {
     /// A gRPC server has ended the call with OK before this side finished sending.
     Completed,
     /// A call to a gRPC server has failed.
-    Failed(FaultCode, Retry, String),
+    Failed(FaultCode, Retry, String, Option<Defect>),
     /// The connection has ended: with this failure, or gracefully if `None`.
     Lost(Option<Failure>),
 }
@@ -194,8 +194,9 @@ impl StreamError {
                 let text = "the server has ended the call: read its replies";
                 errors::error(py, "Closed", text, Some(Retry::Unknown))
             }
-            StreamError::Reset(code, retry, text) | StreamError::Failed(code, retry, text) => {
-                errors::fault(py, *code, *retry, text)
+            StreamError::Reset(code, retry, text) => errors::fault(py, *code, *retry, text),
+            StreamError::Failed(code, retry, text, defect) => {
+                errors::with_defect(py, errors::fault(py, *code, *retry, text), *defect)
             }
             StreamError::Lost(Some(failure)) => errors::failure(py, failure, Some(Retry::Unknown)),
             StreamError::Lost(None) => {
