@@ -457,23 +457,6 @@ for _kind in list(globals().values()):
         _kind.__module__ = "ztransport"
 
 
-class _MessageStalled(ConnectionLost, ProtocolError):
-    """The connection was lost inside a message. Check ``retry_safe`` before you retry.
-
-    It is also a `ProtocolError`, because the peer left its message unfinished.
-    """
-
-
-class _MetadataTooLarge(ConfigurationError, LimitExceeded):
-    """A metadata value is larger than any limit allows. Catch it as a `LimitExceeded`.
-
-    It is also a `ConfigurationError`, because no peer could accept it.
-    """
-
-    # If it escapes from a handler, the fault is the handler's, and its caller has exceeded nothing.
-    fault_code = ConfigurationError.fault_code
-
-
 class ListenFailed(ConfigurationError, OSError):
     """An address could not be bound. Catch it as an `OSError`, whose ``errno`` has the reason."""
 

@@ -136,7 +136,7 @@ def test_an_oversized_buffer_is_refused_without_being_read(path):
             open_node(backend, protocols=("zt/1", "grpc")) as server,
             open_node(backend, None) as node,
         ):
-            with pytest.raises(zt.ConfigurationError if path == "metadata" else zt.LimitExceeded):
+            with pytest.raises(zt.LimitExceeded):
                 await use(node, server, huge)
 
     def resident_pages():

@@ -29,8 +29,7 @@ async def test_an_outage_inside_a_message_is_a_connection_error(backend, directi
             with pytest.raises(ConnectionError, match="too slowly") as raised:
                 await peer.request("echo", bytes(size), timeout=None)
     for error in (raised.value, pickle.loads(pickle.dumps(raised.value))):
-        assert isinstance(error, zt.ConnectionLost)
-        assert isinstance(error, zt.ProtocolError)
+        assert type(error) is zt.ConnectionLost
         assert not error.retry_safe
 
 

@@ -154,13 +154,13 @@ fn failure_class(kind: &FailureKind) -> &'static str {
         FailureKind::AddressInUse | FailureKind::Configuration => "ConfigurationError",
         FailureKind::Closed => "Closed",
         FailureKind::ConnectFailed => "ConnectFailed",
-        FailureKind::ConnectionLost | FailureKind::PeerSilent | FailureKind::SlowConsumer => {
-            "ConnectionLost"
-        }
+        FailureKind::ConnectionLost
+        | FailureKind::MessageStalled(_)
+        | FailureKind::PeerSilent
+        | FailureKind::SlowConsumer => "ConnectionLost",
         FailureKind::DeadlineExceeded => "DeadlineExceeded",
         FailureKind::HandshakeTimeout => "HandshakeTimeout",
         FailureKind::Limit(_) => "LimitExceeded",
-        FailureKind::MessageStalled(_) => "_MessageStalled",
         FailureKind::Protocol(_) => "ProtocolError",
         FailureKind::ShuttingDown => "ShuttingDown",
         FailureKind::Tls(kind) => tls_class(kind),

@@ -146,7 +146,11 @@ fn encode<'py>(
                  the payload",
                 value.size()
             );
-            return Err(errors::error(name.py(), "_MetadataTooLarge", &text, None));
+            return Err(errors::limit_exceeded(
+                name.py(),
+                "metadata_bytes_max",
+                &text,
+            ));
         }
         if !metadata::append(&mut encoded, key.as_bytes(), value.as_slice()) {
             let text = format!("the metadata key {key:?} must have 1 to 255 bytes");
