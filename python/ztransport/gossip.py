@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar, Final, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import ClassVar, Final, Literal, NamedTuple, TypeAlias, TypeVar, final
 
 from ztransport import _ztransport
 from ztransport._cluster.base import encoded, key_bytes
@@ -58,6 +58,7 @@ def _native(model: type[_T]) -> type[_T]:
     return model if native is None else adopt(model, native)
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Ping:
@@ -71,6 +72,7 @@ class Ping:
     """The digest of the sender's view: 64 bits."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Ack:
@@ -84,6 +86,7 @@ class Ack:
     """The digest of the sender's view."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class PingRequest:
@@ -97,6 +100,7 @@ class PingRequest:
     """The id of the member to ping."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Nack:
@@ -108,6 +112,7 @@ class Nack:
     """The number of the request."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Alive:
@@ -148,6 +153,7 @@ class _Rumour:
     """The member's incarnation at that time; in a refutation, its new one."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Suspect(_Rumour):
@@ -161,6 +167,7 @@ class Suspect(_Rumour):
     """The accuser's local health score at that time; 0 is healthy."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Dead(_Rumour):
@@ -172,6 +179,7 @@ class Dead(_Rumour):
     """The id of the member whose suspicion timed out."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Left(_Rumour):
@@ -181,6 +189,7 @@ class Left(_Rumour):
     """The type code of this message on the wire."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Refute(_Rumour):
@@ -192,6 +201,7 @@ class Refute(_Rumour):
     """The incarnation in which its description changed last."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Digest:
@@ -211,6 +221,7 @@ class Digest:
     """The 256 half digests, one per bucket, each as 4 bytes in little-endian order."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Part:
@@ -240,6 +251,7 @@ class Summary(NamedTuple):
     """The incarnation in which the member's description changed last."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Summaries:
@@ -251,6 +263,7 @@ class Summaries:
     """One summary per member."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Want:
@@ -262,6 +275,7 @@ class Want:
     """The ids of those members."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class Hello:
@@ -275,6 +289,7 @@ class Hello:
     """The sender's name."""
 
 
+@final
 @_native
 @dataclass(frozen=True, slots=True)
 class HelloReply:

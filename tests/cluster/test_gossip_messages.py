@@ -138,55 +138,7 @@ def test_an_encoding_error_names_the_field():
         gossip.encode([gossip.Suspect(1, 2, 3, 256)])
 
 
-class WithMethod(gossip.Ping):
-    __slots__ = ()
-
-    def following(self):
-        return dataclasses.replace(self, seq=self.seq + 1)
-
-
-class WithConstructor(gossip.Ping):
-    def __init__(self, seq):
-        super().__init__(seq, digest=0)
-
-
-@dataclasses.dataclass(frozen=True)
-class WithField(gossip.Ping):
-    digest: int
-    note: str = "none"
-
-    def __post_init__(self):
-        object.__setattr__(self, "seq", self.seq % 2**32)
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class WithSlots(gossip.Ping):
-    digest: int = 0
-    note: str = "none"
-
-
-class Grandchild(WithField):
-    pass
-
-
-@pytest.mark.parametrize(
-    "ping",
-    [WithMethod(7, 0), WithConstructor(7), WithField(2**32 + 7, 0), WithSlots(7), Grandchild(7, 0)],
-    ids=repr,
-)
-def test_a_subclass_behaves_as_that_of_a_dataclass(ping):
-    assert isinstance(ping, gossip.Ping)
-    assert (ping.seq, ping.digest, ping.code) == (7, 0, 1)
-    assert repr(ping).startswith(f"{type(ping).__name__}(seq=7, digest=0")
-    for twin in copies(ping):
-        assert (type(twin), twin, hash(twin)) == (type(ping), ping, hash(ping))
-    with pytest.raises(dataclasses.FrozenInstanceError):
-        ping.seq = 8
-
-
-def test_a_subclass_has_its_own_methods_fields_and_signature():
-    assert WithMethod(7, 0).following() == WithMethod(8, 0)
-    assert dataclasses.astuple(WithField(7, 0, "a")) == (7, 0, "a")
-    assert list(inspect.signature(WithField).parameters) == ["seq", "digest", "note"]
-    with pytest.raises(TypeError, match="digest"):
-        WithField(7)
+@every_message
+def test_a_message_class_cannot_be_subclassed(message):
+    with pytest.raises(TypeError, match="not an acceptable base type"):
+        type("Subclass", (type(message),), {})

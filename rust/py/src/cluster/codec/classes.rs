@@ -17,7 +17,7 @@ use crate::errors;
 macro_rules! classes {
     ($($name:ident { $($field:ident),* })*) => {
         $(
-            #[pyclass(frozen, subclass, get_all, module = "ztransport.gossip")]
+            #[pyclass(frozen, get_all, module = "ztransport.gossip")]
             pub(super) struct $name {
                 $(pub(super) $field: Py<PyAny>),*
             }
@@ -65,7 +65,7 @@ classes! {
     HelloReply { echo, status, generation }
 }
 
-#[pyclass(frozen, subclass, module = "ztransport.gossip")]
+#[pyclass(frozen, module = "ztransport.gossip")]
 pub(super) struct Alive {
     #[pyo3(get)]
     pub(super) sid: Py<PyAny>,
