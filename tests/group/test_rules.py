@@ -14,6 +14,7 @@ from ztransport._group.balancer import (
     key_hash,
 )
 from ztransport._group.retries import RETRIES_RESERVE, RETRIES_SAVED_MAX, RetryBudget, retry_cost
+from ztransport._ztransport import CallCounts
 
 KEYS = [b"order-%d" % number for number in range(6_000)]
 
@@ -202,13 +203,13 @@ def retries(budget, now):
 
 
 def test_the_retry_budget_is_a_reserve_plus_a_fifth_of_the_calls():
-    budget = RetryBudget(0)
+    budget = RetryBudget(counts := CallCounts(), 0)
     assert retries(budget, 0) == RETRIES_RESERVE
-    budget.calls += 50
+    counts.calls += 50
     assert retries(budget, 0) == 10
     assert retries(budget, 0.5) == 5
     assert retries(budget, 1_000) == RETRIES_RESERVE
-    budget.calls += 1_000_000
+    counts.calls += 1_000_000
     assert retries(budget, 1_000) == RETRIES_SAVED_MAX
 
 

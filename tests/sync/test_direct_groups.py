@@ -142,7 +142,7 @@ def test_an_interruption_at_any_place_leaves_no_call_running(name, site):
         with suppress(Interrupted):
             assert interrupted(lambda: CALLS[name](site), lambda _, at=places: next(at) == 0)
             break
-        assert site.group._inner._pool.tallied.running == 0
+        assert site.group._inner._pool.counts.running == 0
     assert place > 3
     block_until(lambda: total(site.group, "calls_in_flight") == 0)
 

@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from zlib import crc32
 
-from ztransport._ztransport import CallCounts, key_owner, next_endpoint, rotate
+from ztransport._ztransport import CallCounts, key_owner, key_score, next_endpoint, rotate
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
@@ -42,7 +42,12 @@ _RANDOM: Final = random.SystemRandom()
 
 
 class Endpoint(CallCounts):
-    """The balancer's state for one peer: its load, failures and ejection."""
+    """The balancer's state for one peer: its load, failures and ejection.
+
+    The extension reads these attributes by name, which mypy cannot see (rust/py/src/group):
+    ``name``, ``failures``, ``suspicion``, ``failing_callers``, ``is_connected``, ``is_on_trial``
+    and ``multiplier``.
+    """
 
     # Every call uses these, and a replica has more attributes than CPython stores inline.
     __slots__ = (
@@ -94,7 +99,8 @@ class Balancer(Generic[Item]):
 
     def __init__(self, on_restored: Callable[[Item], object] = id) -> None:
         self._on_restored = on_restored
-        # The extension's `Router` holds these two lists, so they are only changed in place.
+        # The extension's `Router` reads these two lists by name, and keeps them. So they are only
+        # changed in place.
         self.healthy: list[Item] = []
         self.ejected: list[Item] = []
         self._turns: dict[str, str] = {}
@@ -292,4 +298,4 @@ def key_hash(key: bytes) -> int:
 def _descending_score(key: bytes) -> Callable[[Endpoint], int]:
     """Return a sort key that puts the owner of ``key`` first, and its successors after it."""
     hashed = key_hash(key)
-    return lambda endpoint: -(hashed * endpoint.multiplier & 0xFFFF_FFFF_FFFF_FFFF)
+    return lambda endpoint: -key_score(endpoint, hashed)

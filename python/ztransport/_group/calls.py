@@ -83,11 +83,11 @@ class Call:
         if self.pool.is_closing:
             raise self.final(self.pool.closed_error())
         self.pool.resume()
-        self.pool.running += 1
+        self.pool.counts.count_running()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.pool.running -= 1
+        self.pool.counts.end()
         if self.pool.is_closing:
             self.pool.changed.notify()
 
@@ -324,7 +324,8 @@ async def open_stream(
     never end.
     """
     pool = call.pool
-    pool.budget.calls += pool.is_grpc
+    if pool.is_grpc:
+        pool.counts.count_call()
     replica: Replica
 
     def on_end(error: BaseException | None) -> None:

@@ -200,10 +200,9 @@ class Group:
             raise self._call(subject, key, None).final(pool.closed_error())
         if pool.cancelled:
             pool.resume()
-        pool.budget.calls += 1
         now = pool.now()
         replica = pool.balancer.pick(now, key, (), subject)
-        pool.running += 1
+        pool.counts.begin()
         try:
             while True:
                 if replica is None:
@@ -250,7 +249,7 @@ class Group:
             await before_failing(pool.node.engine)
             raise
         finally:
-            pool.running -= 1
+            pool.counts.end()
             if self._pool.is_closing:
                 pool.changed.notify()
 

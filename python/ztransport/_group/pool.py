@@ -94,6 +94,9 @@ class Pool(verdicts.ReplicaSet):
     serves its running calls and streams to their end.
 
     The pool owns every wait of its group: `close` ends them all, and `wait` then raises.
+
+    The extension's `Router` reads ``counts``, ``is_closing`` and ``is_closed`` by name, which mypy
+    cannot see.
     """
 
     def __init__(self, node: Node, name: str, protocol: GroupProtocol = "zt/1") -> None:
@@ -106,15 +109,16 @@ class Pool(verdicts.ReplicaSet):
         """Returns the metadata for a health check."""
         self.connections_max = 1
         """The most connections to one replica that `widen` opens, the first one included."""
-        self.budget = RetryBudget(self.now())
+        self.counts = CallCounts()
+        """The calls that have not returned, and the total of those that earn retry budget.
+
+        Threads change it without the loop's lock, so only its methods may be used for that.
+        """
+        self.budget = RetryBudget(self.counts, self.now())
         self.tasks = Tasks(node)
         self.cancelled: list[Callable[[], None]] = []
         """The functions that restart the tasks which the program has cancelled."""
         self.source_error = ""
-        self.running = 0
-        """The calls of the group that have not returned, in any attempt or between two."""
-        self.tallied = CallCounts()
-        """Counts those with a `Tally` instead, which a thread leaves without the loop's lock."""
         self.is_closing = False
         """Whether new calls are refused. Running ones continue until `is_closed`."""
         self.is_closed = False
@@ -156,7 +160,7 @@ class Pool(verdicts.ReplicaSet):
             self.cancelled.pop()()
 
     def _resume_if_used(self) -> None:
-        if self.running or self.tallied.running or self.is_closing:
+        if self.counts.running or self.is_closing:
             self.resume()
 
     def update(self, targets: Mapping[str, Target]) -> None:
@@ -204,7 +208,7 @@ class Pool(verdicts.ReplicaSet):
     def _is_busy(self) -> bool:
         if self.is_closed:
             return False
-        if self.running > 0 or self.tallied.running > 0 or self.node._stranded_keys(self.number):
+        if self.counts.running > 0 or self.node._stranded_keys(self.number):
             return True
         # Under a mock clock, polling might never see the end of a stream.
         return self.is_real_time and any(map(self._is_used, self._peers))

@@ -38,7 +38,7 @@ class Replica(Endpoint):
         super().__init__(name)
         self.target = target
         self.peer: Peer | None = None
-        """The connection in use, or the one being dialled."""
+        """The connection in use, or the one being dialled. The extension reads it by name."""
         self.spares: list[Peer] = []
         """More connections, for when `peer` is at a gRPC server's limit of concurrent calls."""
         self.is_widening = False

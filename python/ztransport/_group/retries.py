@@ -57,11 +57,9 @@ def retry_cost(error: Error, *, idempotent: bool, is_connected: bool, has_run: b
 class RetryBudget:
     """A token bucket that keeps retries to a fraction of the calls."""
 
-    def __init__(self, now: float) -> None:
-        self.calls = 0
-        """Calls since `withdraw` last ran. The group increments this directly."""
-        self.direct = CallCounts()
-        """Counts those that the extension has begun."""
+    def __init__(self, counts: CallCounts, now: float) -> None:
+        self._counts = counts
+        self._calls_credited = 0
         self._tokens = float(RETRIES_RESERVE)
         self._refilled_at = now
 
@@ -70,9 +68,10 @@ class RetryBudget:
         refilled = min(
             RETRIES_RESERVE, self._tokens + RETRIES_PER_SECOND * (now - self._refilled_at)
         )
-        earned = max(self._tokens, refilled) + RETRIES_PER_CALL * (self.calls + self.direct.calls)
+        calls = self._counts.calls
+        earned = max(self._tokens, refilled) + RETRIES_PER_CALL * (calls - self._calls_credited)
         self._tokens, self._refilled_at = min(earned, RETRIES_SAVED_MAX), now
-        self.calls = self.direct.calls = 0
+        self._calls_credited = calls
         if self._tokens < 1:
             return False
         self._tokens -= 1

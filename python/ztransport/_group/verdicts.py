@@ -44,7 +44,11 @@ SUSPICION_MAX: Final = 4
 
 
 class ReplicaSet(ABC):
-    """The state that verdicts read and change. The pool adds the connections."""
+    """The state that verdicts read and change. The pool adds the connections.
+
+    The extension's `Router` reads ``is_grpc``, ``is_real_time``, ``replicas`` and ``balancer`` by
+    name, which mypy cannot see. It reads them once, so they are never assigned again.
+    """
 
     def __init__(self, node: Node, name: str, changed: Notifier, *, is_grpc: bool) -> None:
         self.node, self.name, self.is_grpc = node, name, is_grpc

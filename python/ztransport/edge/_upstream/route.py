@@ -214,7 +214,7 @@ class UpstreamRoute(Route[Attempts]):
         replica = choice.chosen
         assert replica is not None
         choice.chosen = None
-        choice.pool.budget.calls += 1
+        choice.pool.counts.count_call()
         while True:
             try:
                 return await calls.ask(choice, replica, call.payload, metadata, relay)

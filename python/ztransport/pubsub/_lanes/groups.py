@@ -55,8 +55,7 @@ class GroupPublish(Publish):
         self._retries: Call | None = None
         if pool.cancelled:
             pool.resume()
-        pool.budget.calls += 1
-        pool.running += 1
+        pool.counts.begin()
         try:
             if pool.is_closing:
                 raise self._call.final(pool.closed_error())
@@ -127,7 +126,7 @@ class GroupPublish(Publish):
             await before_failing(pool.node.engine)
             raise
         finally:
-            pool.running -= 1
+            pool.counts.end()
             if self._server._pool.is_closing:
                 pool.changed.notify()
             if self._node is not None:

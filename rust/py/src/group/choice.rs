@@ -8,7 +8,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyList, PyTuple};
 
-/// Counts calls. Python may change the counts only where it may use the engine.
+/// Counts calls. Any thread may use the methods, but `+=` on an attribute is not atomic.
 #[pyclass(frozen, subclass, module = "ztransport._ztransport")]
 #[derive(Default)]
 pub(crate) struct CallCounts {
@@ -54,13 +54,13 @@ impl CallCounts {
     pub(crate) fn end(&self) {
         self.running.fetch_sub(1, Relaxed);
     }
-}
 
-impl CallCounts {
+    /// Count a call, but not as running.
     pub(crate) fn count_call(&self) {
         self.calls.fetch_add(1, Relaxed);
     }
 
+    /// Count a call as running until `end`, without adding it to `calls`.
     pub(crate) fn count_running(&self) {
         self.running.fetch_add(1, Relaxed);
     }
@@ -102,9 +102,16 @@ pub(crate) fn rotate(endpoints: &Bound<'_, PyList>) -> PyResult<()> {
     Ok(())
 }
 
-/// Return the endpoint that a key belongs to, by rendezvous hashing with a multiply-shift hash.
+/// Return an endpoint's score for a key, in rendezvous hashing with a multiply-shift hash.
 ///
-/// Clients of all versions must agree on that endpoint, so the scores must never change.
+/// Clients of all versions must agree on a key's endpoint, so the scores must never change.
+#[pyfunction]
+pub(crate) fn key_score(endpoint: &Bound<'_, PyAny>, key_hash: u64) -> PyResult<u64> {
+    let multiplier = endpoint.getattr(intern!(endpoint.py(), "multiplier"))?;
+    Ok(key_hash.wrapping_mul(multiplier.extract()?))
+}
+
+/// Return the endpoint that a key belongs to: the one with the highest `key_score`.
 #[pyfunction]
 pub(crate) fn key_owner<'py>(
     endpoints: &Bound<'py, PyList>,
@@ -112,8 +119,7 @@ pub(crate) fn key_owner<'py>(
 ) -> PyResult<Bound<'py, CallCounts>> {
     let mut best = None;
     for endpoint in endpoints {
-        let multiplier = endpoint.getattr(intern!(endpoints.py(), "multiplier"))?;
-        let score = key_hash.wrapping_mul(multiplier.extract()?);
+        let score = key_score(&endpoint, key_hash)?;
         if best.as_ref().is_none_or(|(highest, _)| score > *highest) {
             best = Some((score, endpoint));
         }

@@ -97,7 +97,7 @@ impl Tally {
             slots.slots[position].state = State::Sent(token);
         });
         own.begin();
-        router.budget.get().count_call();
+        router.counts.get().count_call();
         router.commit(py, key_hash)?;
         own.wait(py).map(Some)
     }
@@ -270,7 +270,7 @@ impl Tally {
     /// Stop counting the call as running. Any thread may do so, and no signal interrupts it.
     fn leave(&self) {
         if self.stage.swap(LEFT, Relaxed) == RUNNING {
-            self.router.get().callers.get().end();
+            self.router.get().counts.get().end();
         }
     }
 
@@ -329,7 +329,7 @@ impl Tally {
 
     fn begin(&self) {
         if (self.stage.compare_exchange(NEW, RUNNING, Relaxed, Relaxed)).is_ok() {
-            self.router.get().callers.get().count_running();
+            self.router.get().counts.get().count_running();
         }
     }
 
