@@ -25,7 +25,7 @@ REASONS_MAX: Final = 5
 
 
 async def _wait_for_dial(call: Call, replica: Replica) -> None:
-    while replica.is_pending and await call.pool.wait(replica.dialled, call.left()):
+    while replica.is_pending and await call.pool.wait(replica.dialled, call.seconds_left()):
         pass
 
 
@@ -85,9 +85,11 @@ async def at_replica(
 
 
 class Tallies:
-    """Sees to the requests of a group's tallies that the extension leaves to Python.
+    """Creates the `Tally` of each broadcast, and continues the requests that the extension defers.
 
-    One task serves them all, because a request may fail after its caller has left.
+    The extension defers a request that has failed, has no connection yet, or whose reply affects a
+    replica's health. One background task handles them all, because a request may fail after its
+    caller has returned with a quorum.
     """
 
     def __init__(self, pool: Pool) -> None:
@@ -128,12 +130,12 @@ class Tallies:
         if not tally.size:
             with call:
                 await call.wait_for_connection()
-            if (waiter := tally.request_all(call.left())) is not None:
+            if (waiter := tally.request_all(call.seconds_left())) is not None:
                 await waiter
             if not tally.size:
                 raise call.final(pool.closed_error())
         pool.resume()
-        self._settle()
+        self._handle_deferred()
         while not tally.is_decided:
             if pool.is_closed:
                 # The requests may never report: their engine stops with the loop's last node.
@@ -142,7 +144,7 @@ class Tallies:
                     tally.put(position, call.final(pool.closed_error()))
             else:
                 await pool.wait(tally)
-                self._settle()
+                self._handle_deferred()
         if (results := tally.success()) is None:
             raise call.final(_missed(tally))
         return results
@@ -159,13 +161,13 @@ class Tallies:
 
     async def _run(self) -> None:
         while True:
-            self._settle()
+            self._handle_deferred()
             if self._pool.is_closed:
                 return
             await self._pool.wait(self.router.changed)
 
-    def _settle(self) -> None:
-        for tally, position, outcome in self.router.take_unsettled():
+    def _handle_deferred(self) -> None:
+        for tally, position, outcome in self.router.take_deferred():
             call, (replica, peer) = self.call_of(tally), tally.slot(position)
             if isinstance(outcome, bytes):
                 call.ended(replica, None)

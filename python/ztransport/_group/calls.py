@@ -91,7 +91,7 @@ class Call:
         if self.pool.is_closing:
             self.pool.changed.notify()
 
-    def left(self) -> float:
+    def seconds_left(self) -> float:
         """Return the seconds until the deadline."""
         left = self.deadline - self.pool.now()
         return left if left > 0.0 else 0.0  # noqa: FURB136 (`max` is much slower)
@@ -124,7 +124,11 @@ class Call:
 
     def _may_try_again(self) -> bool:
         is_transient = isinstance(self._error, TRANSIENT)
-        return is_transient and self._attempts < ATTEMPTS_MIN and self.left() > 2 * PAUSE_SECONDS
+        return (
+            is_transient
+            and self._attempts < ATTEMPTS_MIN
+            and self.seconds_left() > 2 * PAUSE_SECONDS
+        )
 
     async def wait_for_connection(self) -> None:
         """Wait until a replica is connected. Raises `DeadlineExceeded` with the reasons."""
@@ -134,7 +138,7 @@ class Call:
                 raise self.final(pool.closed_error())
             if pool.node._has_stopped_calling:
                 raise self.final(ShuttingDown("this node was drained"))
-            if not await pool.wait(pool.changed, self.left()):
+            if not await pool.wait(pool.changed, self.seconds_left()):
                 raise self.final(pool.no_peer())
 
     def report(self, replica: Replica, peer: Peer | None, error: Error) -> None:
@@ -151,7 +155,7 @@ class Call:
         """Decide whether another attempt follows a failed one. If not, ``error`` is final."""
         cost = self._cost(replica, error)
         self.has_run |= not error.retry_safe
-        is_in_time = self.left() > 0
+        is_in_time = self.seconds_left() > 0
         if (
             cost == "never"
             or not is_in_time
@@ -348,7 +352,7 @@ async def open_stream(
         replica = await call.next_replica()
         try:
             stream = pool.usable(replica).open_stream(
-                call.subject, payload, metadata=metadata, timeout=call.left()
+                call.subject, payload, metadata=metadata, timeout=call.seconds_left()
             )
             if pool.is_grpc:
                 stream._call_timeout, stream._next_peer = deadline - pool.now(), next_peer
@@ -381,7 +385,9 @@ async def ask(
     """
     pool, (peer, waiter) = call.pool, sent or (replica.connection(), None)
     try:
-        waiter = waiter or begin(pool, replica, call.subject, payload, call.left(), metadata)
+        waiter = waiter or begin(
+            pool, replica, call.subject, payload, call.seconds_left(), metadata
+        )
         began(waiter)
         await waiter
         reply: bytes = waiter.unwrap()

@@ -208,7 +208,7 @@ class Group:
                 if replica is None:
                     call = call or Call(pool, subject, key, now, timeout, idempotent)
                     replica = await call.next_replica()
-                    now, timeout = pool.now(), call.left()
+                    now, timeout = pool.now(), call.seconds_left()
                 # This inlines `calls.ask`: another coroutine would add a fifth to the cost of a
                 # request.
                 peer, waiter = replica.peer, None
@@ -320,7 +320,7 @@ class Group:
             await before_failing(self._engine)
             raise
         finally:
-            self._leave(tally)
+            self._release(tally)
 
     async def send(
         self,
@@ -418,10 +418,10 @@ class Group:
             await before_failing(self._engine)
             raise
         finally:
-            self._leave(tally)
+            self._release(tally)
 
-    def _leave(self, tally: Tally) -> None:
-        tally.leave()
+    def _release(self, tally: Tally) -> None:
+        tally.release()
         if self._pool.is_closing:
             self._pool.changed.notify()
 

@@ -101,7 +101,7 @@ class Hedger:
     ) -> bytes:
         """Like `calls.ask`, with duplicates if the call is idempotent."""
         peer, watched = sent[0] if sent else replica.peer, None
-        left = call.timeout if sent and call.timeout is not None else call.left()
+        left = call.timeout if sent and call.timeout is not None else call.seconds_left()
         began = call.deadline - left if left < math.inf else 0.0
 
         def watch(waiter: Waiter) -> None:

@@ -42,9 +42,11 @@ async def send_to_one(
             replica = await call.next_replica()
         try:
             if call.key is not None:
-                await _send(call, replica, payload, metadata, call.left())
+                await _send(call, replica, payload, metadata, call.seconds_left())
             elif not _send_to_any(call, replica, payload, metadata):
-                await _send(call, replica, payload, metadata, min(call.left(), CREDIT_WAIT_SECONDS))
+                await _send(
+                    call, replica, payload, metadata, min(call.seconds_left(), CREDIT_WAIT_SECONDS)
+                )
         except Error as error:
             if not _tries_again(call, replica, error):
                 call.final(error)
@@ -57,7 +59,7 @@ async def send_to_one(
 def _tries_again(call: Call, replica: Replica, error: Error) -> bool:
     if isinstance(error, DeadlineExceeded):
         # A keyed message has waited its whole timeout, even if uvloop's timer was early.
-        return call.key is None and call.left() > 0
+        return call.key is None and call.seconds_left() > 0
     return call.retries(replica, error)
 
 
@@ -75,7 +77,7 @@ async def send_to_rest(call: Call, tally: Tally, unsent: list[int] | None) -> No
     caller_errors: list[Exception] = []
 
     async def send(replica: Replica) -> None:
-        await _send(call, replica, tally.payload, tally.metadata, call.left())
+        await _send(call, replica, tally.payload, tally.metadata, call.seconds_left())
 
     async def send_unsent() -> None:
         try:

@@ -180,7 +180,7 @@ class Group(Closable[awaited.Group]):
                 self._loop.soon_if_running(inner._abandon_request, tally)
             raise
         finally:
-            tally.leave()
+            tally.release()
 
     def request_all(
         self,
@@ -240,7 +240,7 @@ class Group(Closable[awaited.Group]):
             with OwnTimeout(None):
                 return self._loop.run(tallies.finish, tally)
         finally:
-            tally.leave()
+            tally.release()
 
     def send(
         self,
@@ -348,7 +348,7 @@ class Group(Closable[awaited.Group]):
                     self._loop.run(send_to_rest, tallies.call_of(tally), tally, unsent)
             return tally.results()
         finally:
-            tally.leave()
+            tally.release()
 
     def open_stream(
         self,

@@ -183,7 +183,7 @@ class UpstreamRoute(Route[Attempts]):
             raise error_reply(Status.UNIMPLEMENTED, "the path of a call must be /Service/Method")
         attempts = Attempts(self._upstreams, call, seconds)
         attempts.chosen = attempts.pick() or await attempts.wait()
-        if attempts.left() <= 0:
+        if attempts.seconds_left() <= 0:
             raise error_reply(Status.DEADLINE_EXCEEDED, "the deadline passed at the edge")
         call.is_retry_safe = call.method in REPEATABLE
         return attempts

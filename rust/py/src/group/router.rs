@@ -1,4 +1,4 @@
-//! The native view of a group's pool: which replica takes a call now.
+//! Chooses the replica for a call, from the state of a group's `Pool` in Python.
 
 use std::mem::take;
 use std::sync::atomic::AtomicUsize;
@@ -18,10 +18,11 @@ use crate::runtime::notifier::Notifier;
 
 pub(super) type Replica<'py> = Bound<'py, CallCounts>;
 
-/// A tally, a position in it, and that request's reply or error; `None` if it has yet to be sent.
-type Unsettled = (Py<PyAny>, usize, Option<Py<PyAny>>);
+/// A request that the event loop must continue: its tally, its position there, and its reply or
+/// error. The last is `None` if the request has yet to be sent.
+type Deferred = (Py<PyAny>, usize, Option<Py<PyAny>>);
 
-impl Traverse for Unsettled {
+impl Traverse for Deferred {
     fn traverse(&self, visit: &Visit<'_>) -> Visited {
         let (tally, _, outcome) = self;
         gc::report(visit, &[tally, outcome])
@@ -38,14 +39,14 @@ pub(crate) struct Router {
     ejected: Py<PyList>,
     pub(super) counts: Py<CallCounts>,
     is_grpc: bool,
-    /// Whether the engine's timers may time requests out. Those of a mock clock are in Python.
+    /// Whether the engine's timers may time requests out. Under a mock clock, Python does that.
     pub(super) is_real_time: bool,
-    unsettled: Guarded<Vec<Unsettled>>,
-    /// It is notified when `take_unsettled` has more to return.
+    deferred: Guarded<Vec<Deferred>>,
+    /// Wakes its waiters when `take_deferred` has more to return.
     #[pyo3(get)]
     changed: Py<Notifier>,
     broadcasts: AtomicUsize,
-    /// It is notified when `broadcasts` drops to 0.
+    /// Wakes its waiters when `broadcasts` drops to 0.
     #[pyo3(get)]
     idle: Py<Notifier>,
 }
@@ -65,7 +66,7 @@ impl Router {
             counts: pool.getattr("counts")?.extract()?,
             is_grpc: pool.getattr("is_grpc")?.extract()?,
             is_real_time: pool.getattr("is_real_time")?.extract()?,
-            unsettled: Guarded::default(),
+            deferred: Guarded::default(),
             changed: notifier()?,
             broadcasts: AtomicUsize::new(0),
             idle: notifier()?,
@@ -81,11 +82,11 @@ impl Router {
         metadata: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<bool> {
         let py = payload.py();
-        let block = self.prepare(subject, payload, metadata)?;
+        let encoded = self.prepare(subject, payload, metadata)?;
         let Some((replica, peer)) = self.choose(py, key_hash)? else {
             return Ok(false);
         };
-        let is_sent = self.offer(&replica, peer.get(), subject, payload, &block)?;
+        let is_sent = self.try_send(&replica, peer.get(), subject, payload, &encoded)?;
         if is_sent {
             self.commit(py, key_hash)?;
         }
@@ -101,9 +102,9 @@ impl Router {
         Ok(self.choose(py, Some(key_hash))?.map(|(_, peer)| peer))
     }
 
-    /// Return the tally, position and outcome of each request that is left to Python.
-    fn take_unsettled(&self) -> Vec<Unsettled> {
-        self.unsettled.with(take)
+    /// Remove and return the tally, position and outcome of each deferred request.
+    fn take_deferred(&self) -> Vec<Deferred> {
+        self.deferred.with(take)
     }
 
     /// The number of broadcasts with a request that has not ended.
@@ -122,16 +123,16 @@ impl Router {
                 &self.healthy,
                 &self.ejected,
                 &self.counts,
-                &self.unsettled,
+                &self.deferred,
                 &self.changed,
                 &self.idle,
             ],
         )
     }
 
-    /// An unsettled tally refers back to this router.
+    /// A deferred tally refers back to this router.
     fn __clear__(&self) {
-        self.take_unsettled();
+        self.take_deferred();
     }
 }
 
@@ -140,7 +141,7 @@ impl Router {
     pub(super) fn is_ready(&self, py: Python<'_>) -> PyResult<bool> {
         self.engine.get().check_caller(py)?;
         let is_empty = self.healthy.bind(py).is_empty() && self.ejected.bind(py).is_empty();
-        Ok(!is_empty && !is_set(self.pool.bind(py), intern!(py, "is_closing"))?)
+        Ok(!is_empty && !is_true(self.pool.bind(py), intern!(py, "is_closing"))?)
     }
 
     /// Returns the balancer's choice and its connection, unless an ejected replica may be due for a
@@ -160,6 +161,7 @@ impl Router {
         Ok(connection(&replica)?.map(|peer| (replica, peer)))
     }
 
+    /// Advances the round robin after a call without a key has used the result of `choose`.
     pub(super) fn commit(&self, py: Python<'_>, key_hash: Option<u64>) -> PyResult<()> {
         key_hash.map_or_else(|| choice::rotate(self.healthy.bind(py)), |_| Ok(()))
     }
@@ -182,18 +184,18 @@ impl Router {
 
     /// Sends a one-way message to a replica, unless it would wait or fail. Python then tries again,
     /// and reports the error.
-    pub(super) fn offer(
+    pub(super) fn try_send(
         &self,
         replica: &Replica<'_>,
         peer: &PeerHandle,
         subject: &str,
         payload: &Bound<'_, PyAny>,
-        block: &[u8],
+        encoded: &[u8],
     ) -> PyResult<bool> {
         let mut held = None;
         let body = convert::deferred_body(payload, &mut held)?;
         let sent = (self.engine.get()).with(payload.py(), |core| {
-            peer.send_now(core, subject, body, block, true)
+            peer.send_now(core, subject, body, encoded, true)
         })?;
         let is_sent = matches!(sent, Ok(true));
         if is_sent {
@@ -202,28 +204,29 @@ impl Router {
         Ok(is_sent)
     }
 
-    /// Whether a reply changes what `verdicts.py` knows of a replica's health.
+    /// Whether a reply must be reported to `verdicts.py`. `needs_verdict` there has the same rule.
     pub(super) fn needs_verdict(
         &self,
         replica: &Replica<'_>,
         subject: &Bound<'_, PyString>,
     ) -> PyResult<bool> {
         let failures = intern!(replica.py(), "failures");
-        Ok(self.is_grpc || is_set(replica, failures)? || has_failed(replica, subject)?)
+        Ok(self.is_grpc || is_true(replica, failures)? || is_suspected(replica, subject)?)
     }
 
-    /// Leaves one request of a tally to the group's Python task, unless that has ended.
-    pub(super) fn leave_unsettled(
+    /// Queues one request of a tally for the group's task on the event loop, unless the group is
+    /// closed.
+    pub(super) fn defer_to_loop(
         &self,
         tally: &Bound<'_, PyAny>,
         position: usize,
         outcome: Option<Py<PyAny>>,
     ) -> PyResult<()> {
         let py = tally.py();
-        if is_set(self.pool.bind(py), intern!(py, "is_closed"))? {
+        if is_true(self.pool.bind(py), intern!(py, "is_closed"))? {
             return Ok(());
         }
-        (self.unsettled.lock()).push((tally.clone().unbind(), position, outcome));
+        (self.deferred.lock()).push((tally.clone().unbind(), position, outcome));
         self.changed.get().notify(py)
     }
 
@@ -242,15 +245,15 @@ impl Router {
 /// Returns a replica's connection, if it is in service.
 pub(super) fn connection<'py>(replica: &Replica<'py>) -> PyResult<Option<Bound<'py, PeerHandle>>> {
     let py = replica.py();
-    if !is_set(replica, intern!(py, "is_connected"))? {
+    if !is_true(replica, intern!(py, "is_connected"))? {
         return Ok(None);
     }
     let peer = replica.getattr(intern!(py, "peer"))?.cast_into().ok();
     Ok(peer.filter(|peer: &Bound<'_, PeerHandle>| peer.get().accepts_calls()))
 }
 
-/// Whether a replica has a record of failed calls on `subject`, which may steer such calls away.
-pub(super) fn has_failed(replica: &Replica<'_>, subject: &Bound<'_, PyString>) -> PyResult<bool> {
+/// Whether calls on `subject` have failed at a replica, so that the balancer may prefer another.
+pub(super) fn is_suspected(replica: &Replica<'_>, subject: &Bound<'_, PyString>) -> PyResult<bool> {
     let py = replica.py();
     let suspicion = replica.getattr(intern!(py, "suspicion"))?;
     let callers = replica.getattr(intern!(py, "failing_callers"))?;
@@ -260,6 +263,6 @@ pub(super) fn has_failed(replica: &Replica<'_>, subject: &Bound<'_, PyString>) -
     )
 }
 
-pub(super) fn is_set(object: &Bound<'_, PyAny>, name: &Bound<'_, PyString>) -> PyResult<bool> {
+pub(super) fn is_true(object: &Bound<'_, PyAny>, name: &Bound<'_, PyString>) -> PyResult<bool> {
     object.getattr(name)?.is_truthy()
 }

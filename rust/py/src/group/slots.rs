@@ -1,4 +1,5 @@
-//! The state of a tally: a slot for each replica, of which only one may count for each node.
+//! The state of a tally: a slot for each replica. If several replicas are addresses of one node,
+//! only one of their slots counts.
 
 use std::mem::replace;
 
@@ -10,14 +11,14 @@ use crate::group::choice::CallCounts;
 use crate::peer::handle::PeerHandle;
 
 pub(super) enum State {
-    /// The message is left to Python, which sends it or decides on its failure.
-    Open,
+    /// Python must send the message, or decide whether its failure is final.
+    Pending,
     /// The engine has the request, under this token.
     Sent(u64),
     /// The request to a single replica has failed. Its caller decides on a retry.
     Failed(Py<PyAny>),
     Ended(Py<PyAny>),
-    /// The replica is a node that another slot stands for.
+    /// The replica is another address of a node that has a slot already.
     Duplicate,
 }
 
@@ -36,11 +37,12 @@ impl Traverse for Slot {
     }
 }
 
-/// Methods return the objects that they replace, which must not be dropped under the mutex.
+/// The slots of a tally. Dropping a Python object can run a finalizer, which must not happen under
+/// the mutex. So a method that replaces an object returns it.
 #[derive(Default)]
 pub(super) struct Slots {
     pub(super) slots: Vec<Slot>,
-    /// The position that stands for each node, by `PeerHandle::instance`.
+    /// The position of the slot that counts for each node, by `PeerHandle::instance`.
     claims: HashMap<u64, usize>,
     ended: usize,
     pub(super) replies: usize,
@@ -62,12 +64,12 @@ impl Slots {
         self.slots.push(Slot {
             replica,
             peer,
-            state: State::Open,
+            state: State::Pending,
         });
         self.slots.len() - 1
     }
 
-    /// Makes a slot stand for the node that its peer is connected to. Returns `false` if another
+    /// Makes a slot count for the node that its peer is connected to. Returns `false` if another
     /// slot does. A peer without an instance number counts as a node of its own.
     pub(super) fn claim(&mut self, position: usize) -> bool {
         let peer = self.slots[position].peer.as_ref();

@@ -2,7 +2,7 @@
 //!
 //! The requests belong to the tally, not to its caller, and are counted as running until the engine
 //! ends them. So they continue beyond a quorum, and an exception that interrupts the caller at any
-//! point leaves no count behind.
+//! point cannot leak a count.
 
 use std::mem::replace;
 use std::sync::atomic::AtomicU8;
@@ -24,12 +24,12 @@ use crate::runtime::waiters::Entry;
 
 /// The call has not begun.
 const NEW: u8 = 0;
-/// The call counts as running, so the group's block waits for it.
+/// The call counts as running, so the exit of the group's `with` block waits for it.
 const RUNNING: u8 = 1;
-/// The caller has left.
-const LEFT: u8 = 2;
+/// The call has returned to its caller, and no longer counts as running.
+const RELEASED: u8 = 2;
 
-/// One call of a group, and its outcome at each replica. The caller must `leave` it.
+/// One call of a group, and its outcome at each replica. The caller must `release` it.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Tally {
     router: Py<Router>,
@@ -77,66 +77,68 @@ impl Tally {
 
     /// Send the request to the next replica or that of a key, and return a waiter.
     ///
-    /// Returns `None` if the call has not begun, and is left to the event loop.
+    /// Returns `None` if nothing was sent. The event loop must then make the call.
     fn request(slf: &Bound<'_, Self>, key_hash: Option<u64>) -> PyResult<Option<Py<Waiter>>> {
-        let (py, own) = (slf.py(), slf.get());
-        let router = own.router.get();
-        let block = own.prepare(py)?;
+        let (py, tally) = (slf.py(), slf.get());
+        let router = tally.router.get();
+        let encoded = tally.prepare(py)?;
         let Some((replica, peer)) = router.choose(py, key_hash)? else {
             return Ok(None);
         };
-        let is_steered = key_hash.is_none() && router::has_failed(&replica, own.subject.bind(py))?;
-        if is_steered || own.timeout.is_some_and(f64::is_nan) {
+        let may_avoid_replica =
+            key_hash.is_none() && router::is_suspected(&replica, tally.subject.bind(py))?;
+        if may_avoid_replica || tally.timeout.is_some_and(f64::is_nan) {
             return Ok(None);
         }
-        let Some(token) = Tally::ask(slf, None, &replica, peer.get(), own.timeout, &block)? else {
+        let Some(token) = Tally::send(slf, None, &replica, peer.get(), tally.timeout, &encoded)?
+        else {
             return Ok(None);
         };
-        own.slots.with(|slots| {
+        tally.slots.with(|slots| {
             let position = slots.add(replica.unbind(), Some(peer.unbind()));
             slots.slots[position].state = State::Sent(token);
         });
-        own.begin();
+        tally.begin();
         router.counts.get().count_call();
         router.commit(py, key_hash)?;
-        own.wait(py).map(Some)
+        tally.wait(py).map(Some)
     }
 
     /// Send the request to each node, and return a waiter for the decision or the first failure.
     ///
-    /// Returns `None` if the call has not begun, or has left a request to the event loop.
+    /// Returns `None` if nothing was sent, or a request was deferred to the event loop.
     fn request_all(slf: &Bound<'_, Self>, seconds: Option<f64>) -> PyResult<Option<Py<Waiter>>> {
-        let (py, own) = (slf.py(), slf.get());
-        let router = own.router.get();
-        let Some(block) = own.begin_broadcast(py)? else {
+        let (py, tally) = (slf.py(), slf.get());
+        let router = tally.router.get();
+        let Some(encoded) = tally.begin_broadcast(py)? else {
             return Ok(None);
         };
-        own.slots.lock().outlasts_caller = true;
+        tally.slots.lock().outlasts_caller = true;
         router.begin_broadcast();
         let mut is_all_sent = true;
-        for position in 0..own.size() {
-            let token = match own.claim_connection(py, position)? {
-                None if own.slots.lock().has_ended(position) => continue,
+        for position in 0..tally.size() {
+            let token = match tally.claim_connection(py, position)? {
+                None if tally.slots.lock().has_ended(position) => continue,
                 Some((replica, peer)) if router.is_real_time => {
-                    Tally::ask(slf, Some(position), &replica, peer.get(), seconds, &block)?
+                    Tally::send(slf, Some(position), &replica, peer.get(), seconds, &encoded)?
                 }
                 _ => None,
             };
             if let Some(token) = token {
-                own.slots.lock().slots[position].state = State::Sent(token);
+                tally.slots.lock().slots[position].state = State::Sent(token);
             } else {
                 is_all_sent = false;
-                router.leave_unsettled(slf, position, None)?;
+                router.defer_to_loop(slf, position, None)?;
             }
         }
-        is_all_sent.then(|| own.wait(py)).transpose()
+        is_all_sent.then(|| tally.wait(py)).transpose()
     }
 
     /// Send the one-way message to each node that has credit, and return the other positions.
     ///
-    /// Returns `None` if the call has not begun, and is left to the event loop.
+    /// Returns `None` if nothing was sent. The event loop must then make the call.
     fn send_all(&self, py: Python<'_>) -> PyResult<Option<Vec<usize>>> {
-        let Some(block) = self.begin_broadcast(py)? else {
+        let Some(encoded) = self.begin_broadcast(py)? else {
             return Ok(None);
         };
         let (subject, payload) = (self.subject.to_str(py)?, self.payload.bind(py));
@@ -144,8 +146,8 @@ impl Tally {
         for position in 0..self.size() {
             // The trial call of an ejected replica ends its ejection, which Python decides.
             if let Some((replica, peer)) = self.claim_connection(py, position)?
-                && !router::is_set(&replica, intern!(py, "is_on_trial"))?
-                && (self.router.get()).offer(&replica, peer.get(), subject, payload, &block)?
+                && !router::is_true(&replica, intern!(py, "is_on_trial"))?
+                && (self.router.get()).try_send(&replica, peer.get(), subject, payload, &encoded)?
             {
                 self.end(py, position, State::Ended(py.None()))?;
             } else if !self.slots.lock().has_ended(position) {
@@ -205,7 +207,7 @@ impl Tally {
         })
     }
 
-    /// Return whether to call ``peer``. The position ends if another one has that node.
+    /// Return whether to call ``peer``. If another position calls that node, this one ends.
     fn claim(&self, py: Python<'_>, position: usize, peer: Py<PeerHandle>) -> PyResult<bool> {
         let (_former, is_first) = self.slots.with(|slots| {
             let former = slots.slots[position].peer.replace(peer);
@@ -229,13 +231,13 @@ impl Tally {
         self.end(py, position, state)
     }
 
-    /// Make this task the waiter for the attempt of `request`, which counts as running.
+    /// Let this task await the attempt that `request` sent. It must `end` the replica's count.
     ///
     /// Returns `None` if there is no attempt, or it was taken over before.
     fn take_over(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         let taken = self.slots.with(|slots| {
             let slot = slots.slots.first_mut()?;
-            let state = replace(&mut slot.state, State::Open);
+            let state = replace(&mut slot.state, State::Pending);
             Some((slot.replica.clone_ref(py), state))
         });
         let engine = self.router.get().engine.bind(py);
@@ -267,9 +269,9 @@ impl Tally {
         (self.router.get().engine.get()).with(py, |core| core.wake(caller))
     }
 
-    /// Stop counting the call as running. Any thread may do so, and no signal interrupts it.
-    fn leave(&self) {
-        if self.stage.swap(LEFT, Relaxed) == RUNNING {
+    /// Stop counting the call as running. This needs no lock, and no signal can interrupt it.
+    fn release(&self) {
+        if self.stage.swap(RELEASED, Relaxed) == RUNNING {
             self.router.get().counts.get().end();
         }
     }
@@ -289,33 +291,34 @@ impl Tally {
 }
 
 impl Tally {
-    /// Records the outcome of a request that the engine has ended. `position` is as for `ask`.
+    /// Records the outcome of a request that the engine has ended. Only the requests of a
+    /// broadcast have a `position`.
     pub(crate) fn complete(
         slf: &Bound<'_, Tally>,
         position: Option<usize>,
         outcome: PyResult<Py<PyAny>>,
     ) -> PyResult<()> {
-        let (py, own, index) = (slf.py(), slf.get(), position.unwrap_or(0));
-        let router = own.router.get();
-        let replica = own.replica(py, index);
+        let (py, tally, index) = (slf.py(), slf.get(), position.unwrap_or(0));
+        let router = tally.router.get();
+        let replica = tally.replica(py, index);
         replica.get().end();
         let is_reply = outcome.is_ok();
         let outcome = outcome.unwrap_or_else(|error| error.into_value(py).into_any());
-        let is_unsettled = match is_reply {
-            true => router.needs_verdict(&replica, own.subject.bind(py))?,
+        let is_deferred = match is_reply {
+            true => router.needs_verdict(&replica, tally.subject.bind(py))?,
             false => position.is_some(),
         };
-        if is_unsettled {
-            router.leave_unsettled(slf, index, Some(outcome.clone_ref(py)))?;
+        if is_deferred {
+            router.defer_to_loop(slf, index, Some(outcome.clone_ref(py)))?;
         }
         let state = match (position, is_reply) {
-            (Some(_), true) => return own.put(index, outcome.into_bound(py)),
-            (Some(_), false) => State::Open,
+            (Some(_), true) => return tally.put(index, outcome.into_bound(py)),
+            (Some(_), false) => State::Pending,
             (None, true) => State::Ended(outcome),
             (None, false) => State::Failed(outcome),
         };
-        own.slots.lock().slots[index].state = state;
-        own.notify(py)
+        tally.slots.lock().slots[index].state = state;
+        tally.notify(py)
     }
 
     fn replica<'py>(&self, py: Python<'py>, position: usize) -> Replica<'py> {
@@ -335,7 +338,7 @@ impl Tally {
 
     /// Gives each replica a slot, and returns the encoded metadata; `None` if the call cannot begin.
     fn begin_broadcast(&self, py: Python<'_>) -> PyResult<Option<Vec<u8>>> {
-        let (router, block) = (self.router.get(), self.prepare(py)?);
+        let (router, encoded) = (self.router.get(), self.prepare(py)?);
         if !router.is_ready(py)? {
             return Ok(None);
         }
@@ -344,7 +347,7 @@ impl Tally {
             self.slots.lock().add(replica, None);
         }
         self.begin();
-        Ok(Some(block))
+        Ok(Some(encoded))
     }
 
     /// Returns a position's replica and connection; `None` if it has none, or is a duplicate.
@@ -363,21 +366,21 @@ impl Tally {
 
     /// Sends the request, and returns its token; `None` if the engine refuses it. Only the requests
     /// of a broadcast have a `position`.
-    fn ask(
+    fn send(
         slf: &Bound<'_, Tally>,
         position: Option<usize>,
         replica: &Replica<'_>,
         peer: &PeerHandle,
         seconds: Option<f64>,
-        block: &[u8],
+        encoded: &[u8],
     ) -> PyResult<Option<u64>> {
-        let (py, own, mut held) = (slf.py(), slf.get(), None);
-        let subject = own.subject.to_str(py)?;
-        let body = convert::deferred_body(own.payload.bind(py), &mut held)?;
+        let (py, tally, mut held) = (slf.py(), slf.get(), None);
+        let subject = tally.subject.to_str(py)?;
+        let body = convert::deferred_body(tally.payload.bind(py), &mut held)?;
         let timeout = seconds.and_then(convert::timeout);
         let token = peer.engine.get().with(py, |core| {
             let token = core.waiters.next_token();
-            let sent = (core.engine).request(peer.peer(), subject, body, timeout, block, token);
+            let sent = (core.engine).request(peer.peer(), subject, body, timeout, encoded, token);
             Some(core.waiters.insert(Entry::Tallied {
                 call: sent.ok()?,
                 tally: slf.clone().into_any().unbind(),
@@ -394,15 +397,15 @@ impl Tally {
         }
         let is_reply =
             matches!(&state, State::Ended(result) if result.bind(py).is_instance_of::<PyBytes>());
-        let (_former, is_due, is_complete) = self.slots.with(|slots| {
+        let (_former, wakes, is_complete) = self.slots.with(|slots| {
             slots.replies += usize::from(is_reply);
             let former = slots.end(position, state);
-            let is_due = slots.caller.is_some() && slots.is_decided(self.quorum);
-            (former, is_due, slots.outlasts_caller && slots.is_complete())
+            let wakes = slots.caller.is_some() && slots.is_decided(self.quorum);
+            (former, wakes, slots.outlasts_caller && slots.is_complete())
         });
         if is_complete {
             self.router.get().end_broadcast(py)?;
         }
-        if is_due { self.notify(py) } else { Ok(()) }
+        if wakes { self.notify(py) } else { Ok(()) }
     }
 }
