@@ -18,7 +18,10 @@ class MissingExtra(ModuleNotFoundError):
 
 @contextmanager
 def edge_extra(package: str) -> Iterator[None]:
-    """Surround an import of ``package``. Python's error would name an unrelated one: `google`."""
+    """Raise `MissingExtra` if an import of ``package`` fails in the block.
+
+    Python's own error names the module, such as `google` for protobuf, and not what to install.
+    """
     try:
         yield
     except ModuleNotFoundError as error:

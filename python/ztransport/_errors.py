@@ -18,8 +18,8 @@ REJECTED_CODE_MAX: Final = 0xFFFF - REJECTED_WIRE_MIN
 """The largest code of a rejection."""
 
 _NESTED_FAILURE: Final = "a call that the handler made has failed"
-"""Begins the text that replaces an escaped error's. By it, rust/grpc/src/status.rs chooses the
-status UNKNOWN, also after further hops.
+"""The start of the text that a caller gets instead of an error that has escaped from a handler.
+rust/grpc/src/status.rs maps this text to the status UNKNOWN, also after further hops.
 """
 
 NO_CURRENT_TASK: Final = (

@@ -77,8 +77,10 @@ os.register_at_fork(after_in_child=_tokens.clear)
 def own_threads() -> list[threading.Thread]:
     """Wait for the bare threads to end, and return the library's other threads."""
     _wait_for_bare_threads()
-    others = (one for one in threading.enumerate() if one is not threading.current_thread())
-    return [one for one in others if one.name in THREAD_NAMES and one.is_alive()]
+    others = (
+        thread for thread in threading.enumerate() if thread is not threading.current_thread()
+    )
+    return [thread for thread in others if thread.name in THREAD_NAMES and thread.is_alive()]
 
 
 def join_own_threads() -> None:

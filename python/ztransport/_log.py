@@ -311,8 +311,8 @@ class Log:
 
     def tell_rest(self) -> None:
         """Log the counts of suppressed lines now, as the event loop ends before they are due."""
-        for one in (self._handlers, self._peers, self._connections, self._members):
-            one.write_rest()
+        for logger in (self._handlers, self._peers, self._connections, self._members):
+            logger.write_rest()
 
 
 class _RateLimited:

@@ -53,7 +53,7 @@ def _escaped(text: str) -> str:
     text = _bounded(text)
     if text.isprintable():
         return text
-    return _bounded("".join(one if one.isprintable() else repr(one)[1:-1] for one in text))
+    return _bounded("".join(char if char.isprintable() else repr(char)[1:-1] for char in text))
 
 
 def _bounded(text: str) -> str:
@@ -69,10 +69,12 @@ def _escaped_traceback(error: BaseException) -> str | None:
     whole = TracebackException.from_exception(error, lookup_lines=False, compact=True)
     pending, is_changed = [whole], False
     while pending:
-        one = pending.pop()
-        pending += filter(None, (one.__cause__, one.__context__, *(one.exceptions or ())))
-        message = "".join(one.format_exception_only()).removesuffix("\n")  # includes the notes
+        current = pending.pop()
+        pending += filter(
+            None, (current.__cause__, current.__context__, *(current.exceptions or ()))
+        )
+        message = "".join(current.format_exception_only()).removesuffix("\n")  # includes the notes
         if (escaped := _escaped(message)) != message:
             is_changed = True
-            vars(one)["format_exception_only"] = lambda line=escaped, **_: [f"{line}\n"]
+            vars(current)["format_exception_only"] = lambda line=escaped, **_: [f"{line}\n"]
     return "".join(whole.format()).removesuffix("\n") if is_changed else None

@@ -1,1 +1,1 @@
-"""Membership, native and Zeebe's."""
+"""Cluster membership, over the native gossip protocol or over Zeebe's."""

@@ -74,7 +74,7 @@ class Roster:
         self.own = own
         """This member."""
         self.snapshot: tuple[Member, ...] | None = None
-        """The value of `members`, unless it has changed since it was last read."""
+        """The cached value of `members`; `None` after a change, until the next read."""
         self._readers: WeakSet[MemberEvents] = WeakSet()
 
     @property
@@ -150,7 +150,7 @@ class MemberEvents:
     async def __anext__(self) -> MemberEvent:
         """Return the next change. A cancelled call consumes none."""
         while (event := self._take()) is None:
-            if self._cluster._is_over():
+            if self._cluster._must_stop_waiting():
                 raise self._cluster._failure or StopAsyncIteration
             await self._cluster._changed()
         return event
@@ -317,10 +317,11 @@ class Cluster(ABC):
         """Wait until a member has changed or the membership has ended."""
         await self._notifier.wait()
 
-    def _is_over(self) -> bool:
+    def _must_stop_waiting(self) -> bool:
         """Whether the current task must not wait for the membership any more.
 
-        A replaced member ends with its node's drain, which in turn waits for handlers.
+        A member that a restart has replaced ends with its node's drain, and the drain waits for
+        handlers. So a handler that waited for such a membership would hold up both.
         """
         return self._ended or (
             self._is_replaced and (FOR_HANDLER.get() or self.node._own_call() is not None)
@@ -346,7 +347,7 @@ class Cluster(ABC):
 
     async def _until_ended(self, timeout: float) -> None:
         """Wait up to ``timeout`` seconds for the membership to end, even if cancelled."""
-        if not self._is_over():
+        if not self._must_stop_waiting():
             await self.node._driver.wait_bounded(self._ended_signal.wait(), timeout, shield=True)
 
 

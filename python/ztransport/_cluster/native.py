@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 from ztransport._backends import resolver
 from ztransport._cluster import base
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS, Cluster, KeyRotation
-from ztransport._cluster.views import ClusterStatistics, Member, RotationProgress, occurred
+from ztransport._cluster.views import ClusterStatistics, Member, RotationProgress, without_zeros
 from ztransport._cluster.zeebe import open_zeebe_cluster
 from ztransport._core.node import Node
 from ztransport._core.shutdown import wait_drain_over
@@ -212,7 +212,7 @@ class NativeCluster(base.Cluster):
         """
         if not self._ended:
             self._core.leave()
-        while not self._is_over():
+        while not self._must_stop_waiting():
             await self._changed()
 
     def rotate_key(self, key: bytes) -> KeyRotation:
@@ -242,7 +242,7 @@ class NativeCluster(base.Cluster):
         """
         self._check_not_released()
         counted = self._core.statistics()
-        counted["dropped"] = occurred(counted["dropped"])
+        counted["dropped"] = without_zeros(counted["dropped"])
         return ClusterStatistics(**counted, rotation=self._rotation())
 
     def _dropped(self) -> dict[str, int]:
@@ -270,7 +270,11 @@ class NativeCluster(base.Cluster):
         if (epoch := self._report.pending_epoch) is None or epoch == progress.epoch:
             return progress
         # The gossip thread has not installed the key yet, and still reports the last rotation.
-        others = [one.name for one in self.members if one is not self.own and not one._is_observer]
+        others = [
+            member.name
+            for member in self.members
+            if member is not self.own and not member._is_observer
+        ]
         return RotationProgress(epoch, True, len(others) + 1, 1, 0, tuple(others[:_LAGGARDS_MAX]))
 
     async def _opened(self) -> None:
@@ -284,7 +288,7 @@ class NativeCluster(base.Cluster):
 
     async def _next_change(self) -> None:
         self._check_member()
-        if self._is_over():
+        if self._must_stop_waiting():
             raise Closed("this member has given up its name to its replacement")
         await self._changed()
 

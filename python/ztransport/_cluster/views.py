@@ -134,6 +134,6 @@ class ClusterStatistics:
     """The progress of key rotation; `None` for plaintext gossip."""
 
 
-def occurred(counts: Mapping[str, int]) -> Mapping[str, int]:
+def without_zeros(counts: Mapping[str, int]) -> Mapping[str, int]:
     """Return the counts that are not 0, for `ClusterStatistics.dropped`."""
     return MappingProxyType({name: count for name, count in counts.items() if count})

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ztransport._backends.udp import Datagrams, host_port
 from ztransport._cluster import base
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS, KeyRotation
-from ztransport._cluster.views import ClusterStatistics, Member, occurred
+from ztransport._cluster.views import ClusterStatistics, Member, without_zeros
 from ztransport._core.stream import Done
 from ztransport._errors import ConfigurationError, Error, NotSupported, error_reply
 from ztransport._ztransport import ZeebeMembers
@@ -161,7 +161,7 @@ class ZeebeCluster(base.Cluster):
             bytes_sent=self._datagrams.bytes_sent,
             datagrams_received=self._datagrams.received,
             bytes_received=self._datagrams.bytes_received,
-            dropped=occurred(self._dropped()),
+            dropped=without_zeros(self._dropped()),
             probes=counted["probes"],
             probes_failed=counted["probes_failed"],
             suspicions=counted["suspicions"],

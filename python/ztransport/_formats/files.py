@@ -76,7 +76,7 @@ def _checked_text(path: AnyPath, content: bytes, errors: str) -> str:
         return as_text(content, errors)
     except UnicodeDecodeError as error:
         line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
-    # Raised outside the handler: the decoder's error holds the content, which may be a password.
+    # This is outside the `except`, because the decoder's error holds the content, perhaps a secret.
     raise ConfigurationError(f"{path}:{line}: is not UTF-8; save it as UTF-8")
 
 

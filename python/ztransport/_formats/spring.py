@@ -75,8 +75,8 @@ class _Source:
 
     def _items(self, key: str) -> list[str]:
         item = re.compile(rf"{re.escape(key)}(\.\d+)?")
-        keys = sorted(filter(item.fullmatch, self.values), key=lambda one: (len(one), one))
-        return [self.values[one] for one in keys]
+        keys = sorted(filter(item.fullmatch, self.values), key=lambda key: (len(key), key))
+        return [self.values[key] for key in keys]
 
 
 class Properties:
@@ -90,7 +90,7 @@ class Properties:
         outer = [_environment(environ), *_inline(environ)]
         # Later sources win. YAML documents that apply only under a condition, such as a profile,
         # cannot themselves activate profiles.
-        self._sources = [*(one for one in documents if not _has_condition(one)), *outer]
+        self._sources = [*(source for source in documents if not _has_condition(source)), *outer]
         self._profiles = self._active_profiles()
         self._has_groups = self.has_section("spring.profiles.group")
         self._sources = [*filter(None, map(self._if_active, documents)), *outer]
@@ -104,11 +104,13 @@ class Properties:
     def has_section(self, section: str) -> bool:
         """Whether a property of this name, or below it, is set."""
         prefix = f"{canonical(section)}."
-        return any(f"{key}.".startswith(prefix) for one in self._sources for key in one.values)
+        return any(
+            f"{key}.".startswith(prefix) for source in self._sources for key in source.values
+        )
 
     def is_in_file(self, name: str) -> bool:
         """Whether the main file sets a property."""
-        return any(one.get(name) for one in self._sources if one.name == str(self._path))
+        return any(source.get(name) for source in self._sources if source.name == str(self._path))
 
     def check_keys(self, section: str, keys: Iterable[str]) -> None:
         """Raise `ConfigurationError` if a section is misspelt, or has a key not in ``keys``."""
@@ -120,7 +122,7 @@ class Properties:
                 is_inside = name.replace(".", "").startswith(prefix)
                 if not is_inside or re.sub(r"\.\d+$", "", name) in known:
                     continue
-                if value or not any(one.startswith(f"{name}.") for one in known):
+                if value or not any(setting.startswith(f"{name}.") for setting in known):
                     key = name.removeprefix(f"{canonical(section)}.")
                     key = variable(name) if source.is_environment else key
                     raise ConfigurationError(
@@ -174,14 +176,17 @@ class Properties:
             if document.get(condition):
                 return _unsupported(document, f"a document with {condition}")
         wanted = _split(document.get(_ON_PROFILE))
-        for name in {one.removeprefix("!") for one in wanted} - self._profiles:
+        for name in {profile.removeprefix("!") for profile in wanted} - self._profiles:
             if self._has_groups:
                 return _unsupported(document, "a document that spring.profiles.group may activate")
             if not re.fullmatch(r"[\w.-]+", name):
                 return _unsupported(document, "a document with an expression in on-profile")
             if name in self._uncertain_profiles():
                 return _unsupported(document, f"a document for the implicit profile {name}")
-        matches = ((one.removeprefix("!") in self._profiles) != (one[0] == "!") for one in wanted)
+        matches = (
+            (profile.removeprefix("!") in self._profiles) != (profile[0] == "!")
+            for profile in wanted
+        )
         return document if not wanted or any(matches) else None
 
     def _other_files(self) -> list[Path]:
@@ -205,7 +210,9 @@ class Properties:
                 "name only local files and folders that exist"
             )
         stems = _split(self.get("spring.config.name")) or ["application"]
-        return [one / f"{stem}.yaml" if one.is_dir() else one for one in found for stem in stems]
+        return [
+            path / f"{stem}.yaml" if path.is_dir() else path for path in found for stem in stems
+        ]
 
     def _variants(self, path: Path) -> Iterator[Path]:
         """Yield the existing files that Spring may read for ``path``.

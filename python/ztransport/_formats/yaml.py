@@ -56,7 +56,7 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
         for key in keys:
             place = f"{self._path}, line {key.start_mark.line + 1}"
             # YAML reads an indentation of no-break spaces as the start of a key, at another level.
-            if hidden := next((one for one in key.value if not one.isprintable()), None):
+            if hidden := next((char for char in key.value if not char.isprintable()), None):
                 name = f"U+{ord(hidden):04X} {unicodedata.name(hidden, '')}".rstrip()
                 raise ConfigurationError(
                     f"{place}: a key has the invisible character {name}; remove it, and indent "

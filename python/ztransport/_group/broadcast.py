@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ztransport._types import Metadata, Payload
 
 REASONS_MAX: Final = 5
-"""The most errors of peers that the text of a missed quorum quotes."""
+"""The maximum number of replicas' errors that the text of a `QuorumMissed` quotes."""
 
 
 async def _wait_for_dial(call: Call, replica: Replica) -> None:
@@ -32,7 +32,8 @@ async def _wait_for_dial(call: Call, replica: Replica) -> None:
 async def _queue_for_dial(size: int, call: Call, replica: Replica) -> None:
     """Wait for a dial within the pending limits, as a request does for a pooled peer.
 
-    A request outlasts a caller that has its quorum, so nothing else bounds how many wait.
+    A request continues after its caller has returned with a quorum. Without these limits, a fast
+    caller would queue requests without bound for a replica that is slow to connect.
     """
     limits = call.pool.node._limits
     if replica.waiting_calls >= limits.pending_calls_max:
@@ -119,13 +120,19 @@ class Tallies:
     def message(
         self, subject: str, payload: Payload, timeout: float | None, metadata: Metadata | None
     ) -> Tally:
-        """Like `broadcast`, for ``send_all``. It copies nothing, since no send outlasts that."""
+        """Check the arguments of ``send_all``, and return its tally.
+
+        The payload and the metadata are not copied, because every send ends before the call does.
+        """
         if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
             check_seconds("timeout", timeout)
         return Tally(self.router, subject, payload, metadata, self._pool.now(), timeout)
 
     async def finish(self, tally: Tally) -> dict[str, bytes | Error]:
-        """Return the results of a broadcast that has not begun, or has not succeeded at once."""
+        """Complete a broadcast that the extension could not, and return its results.
+
+        Either no replica was connected, so that nothing was sent, or a request was deferred.
+        """
         pool, call = self._pool, self.call_of(tally)
         if not tally.size:
             with call:
@@ -138,7 +145,7 @@ class Tallies:
         self._handle_deferred()
         while not tally.is_decided:
             if pool.is_closed:
-                # The requests may never report: their engine stops with the loop's last node.
+                # The requests may never end, because the engine stops when its last node closes.
                 call.has_run = True
                 for position in range(tally.size):
                     tally.put(position, call.final(pool.closed_error()))
@@ -146,7 +153,7 @@ class Tallies:
                 await pool.wait(tally)
                 self._handle_deferred()
         if (results := tally.success()) is None:
-            raise call.final(_missed(tally))
+            raise call.final(_quorum_error(tally))
         return results
 
     async def join(self, seconds: float) -> None:
@@ -156,7 +163,7 @@ class Tallies:
             await outlast(self._pool.node, self.router.idle, seconds)
 
     def call_of(self, tally: Tally, key: bytes | None = None, *, idempotent: bool = False) -> Call:
-        """Return the state with which Python continues a tally's call."""
+        """Return a `Call` with a tally's subject and deadline, for its retries and errors."""
         return Call(self._pool, tally.subject, key, tally.began, tally.timeout, idempotent)
 
     async def _run(self) -> None:
@@ -200,7 +207,7 @@ class Tallies:
             raise
 
 
-def _missed(tally: Tally) -> QuorumMissed:
+def _quorum_error(tally: Tally) -> QuorumMissed:
     results = tally.results()
     errors = [(name, each) for name, each in results.items() if isinstance(each, Error)]
     reasons = [f"{name}: {described(error)}" for name, error in errors[:REASONS_MAX]]

@@ -93,8 +93,8 @@ class Call:
 
     def seconds_left(self) -> float:
         """Return the seconds until the deadline."""
-        left = self.deadline - self.pool.now()
-        return left if left > 0.0 else 0.0  # noqa: FURB136 (`max` is much slower)
+        seconds = self.deadline - self.pool.now()
+        return seconds if seconds > 0.0 else 0.0  # noqa: FURB136 (`max` is much slower)
 
     def renew(self, deadline: float) -> None:
         """Start the timeout again, but end no later than ``deadline``."""

@@ -63,7 +63,7 @@ class Group:
     """
 
     _in_span: ClassVar[InSpan | None] = None
-    """As for `Peer`."""
+    """The hook through which tracing wraps a blocking call in a span, as for `Peer`."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
@@ -215,8 +215,8 @@ class Group:
                 try:
                     waiter = begin(pool, replica, subject, payload, timeout, metadata)
                     if idempotent:
-                        left = self._engine.seconds_left(timeout)
-                        attempt = now, left, replica, peer, subject, key, payload, metadata
+                        seconds = self._engine.seconds_left(timeout)
+                        attempt = now, seconds, replica, peer, subject, key, payload, metadata
                         hedger.watch(waiter, attempt)
                     await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
                     reply: bytes = waiter.unwrap()
@@ -356,7 +356,7 @@ class Group:
         """
         pool = self._pool
         key = key if key is None or type(key) is bytes else key_bytes(key)
-        now = pool.now() if pool.balancer.ejected else 0.0  # Only an ejection depends on the time.
+        now = pool.now() if pool.balancer.ejected else 0.0  # `pick` needs it only for ejections.
         replica = None if pool.is_closing or pool.cancelled else pool.balancer.pick(now, key)
         try:
             if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:

@@ -101,13 +101,13 @@ class Hedger:
     ) -> bytes:
         """Like `calls.ask`, with duplicates if the call is idempotent."""
         peer, watched = sent[0] if sent else replica.peer, None
-        left = call.timeout if sent and call.timeout is not None else call.seconds_left()
-        began = call.deadline - left if left < math.inf else 0.0
+        timeout = call.timeout if sent and call.timeout is not None else call.seconds_left()
+        began = call.deadline - timeout if timeout < math.inf else 0.0
 
         def watch(waiter: Waiter) -> None:
             nonlocal watched
             if call.idempotent:
-                attempt = began, left, replica, peer, call.subject, call.key, payload, metadata
+                attempt = began, timeout, replica, peer, call.subject, call.key, payload, metadata
                 self.watch(watched := waiter, attempt)
 
         try:

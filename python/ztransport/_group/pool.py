@@ -256,7 +256,7 @@ class Pool(verdicts.ReplicaSet):
             del self._waits[token]
 
     async def peers_changed(self, seen: int | None = None) -> int:
-        """Wait until `peer_changes` differs from ``seen``, or else its present value; return it."""
+        """Wait until `peer_changes` is not ``seen``, by default its current value; return it."""
         self.resume()
         seen = self.peer_changes if seen is None else seen
         while self.peer_changes == seen or self.is_closed:

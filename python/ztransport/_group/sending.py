@@ -64,9 +64,10 @@ def _tries_again(call: Call, replica: Replica, error: Error) -> bool:
 
 
 async def send_to_rest(call: Call, tally: Tally, unsent: list[int] | None) -> None:
-    """Finish a ``send_all`` whose first pass has left these positions; `None` if it has not begun.
+    """Complete a ``send_all`` at the replicas that could not take the message at once.
 
-    It waits at all of them concurrently, so that a stalled replica holds up no other.
+    ``unsent`` has their positions in the tally, or is `None` if no replica was connected. This
+    waits at all of them concurrently, so that a stalled replica delays no other.
     """
     if unsent is None:
         with call:

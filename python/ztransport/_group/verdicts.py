@@ -84,7 +84,7 @@ class ReplicaSet(ABC):
             self.changed.notify()
 
     def log_ejection(self, replica: Replica, reason: str) -> None:
-        """Log that a replica has left the service."""
+        """Log that a replica has been ejected."""
         if self.log is not None:
             with suppress(Exception):  # Log handlers are application code, and may raise.
                 self.log.ejected(self.name, replica.name, reason)

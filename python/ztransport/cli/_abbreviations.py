@@ -35,7 +35,7 @@ _logger = logging.getLogger("ztransport")
 def written_out(command: str, table: Sequence[Setting], arguments: Sequence[str]) -> list[str]:
     """Return the arguments with abbreviated options in full, and warn about each."""
     candidates = [f"--{name}" for name in _OPTIONS.get(command, "").split()]
-    takes_value = {one.flag: one.kind is not FLAG for one in table}
+    takes_value = {setting.flag: setting.kind is not FLAG for setting in table}
     takes_value |= {"--help": False, "--help-all": False}
     result: list[str] = []
     is_value = False
@@ -53,8 +53,8 @@ def in_order(table: Sequence[Setting], arguments: Sequence[str]) -> list[tuple[s
 
     typer reports neither the order nor the repeats.
     """
-    by_flag = {one.flag: one for one in table}
-    negated = {f"--no-{one.flag[2:]}": one for one in table if one.kind is FLAG}
+    by_flag = {setting.flag: setting for setting in table}
+    negated = {f"--no-{setting.flag[2:]}": setting for setting in table if setting.kind is FLAG}
     found: list[tuple[str, str | bool]] = []
     rest = iter(arguments)
     for argument in rest:

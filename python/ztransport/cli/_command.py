@@ -41,7 +41,7 @@ class _TextCommand(GroupedCommand):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         values, rest, _ = self.make_parser(ctx).parse_args(list(args))
-        if rest or values.get("help") or any(one.required for one in self.params):
+        if rest or values.get("help") or any(param.required for param in self.params):
             return super().parse_args(ctx, args)
         ctx.params = values
         return []
@@ -86,11 +86,14 @@ def run_with_settings(
                     stack.callback(signal.signal, signal.SIGHUP, before)
             if WORKERS in table:
                 fork_workers(settings)
-            trio.run(body, settings, *(options[one.name] for one in positional))
+            trio.run(body, settings, *(options[param.name] for param in positional))
 
-    parameters = [*positional, *(one.parameter(is_common=one.name in common) for one in table)]
+    parameters = [
+        *positional,
+        *(setting.parameter(is_common=setting.name in common) for setting in table),
+    ]
     command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
-    command.__annotations__ = {one.name: one.annotation for one in parameters}
+    command.__annotations__ = {param.name: param.annotation for param in parameters}
     app = _run.new_app()
     text = (inspect.getdoc(body) or "") + HELP + (_zeebe.HELP if zeebe_role else "")
     app.command(cls=_TextCommand, help=text, context_settings=app.info.context_settings)(command)

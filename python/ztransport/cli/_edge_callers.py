@@ -135,7 +135,7 @@ CALLERS: Final = (
         Setting("leeway", SECONDS, "Allowed clock skew for all tokens.", 30.0),
     ),
     *ENDPOINT,
-    *(replace(one, leader="issuer") for one in PROVIDER),
+    *(replace(setting, leader="issuer") for setting in PROVIDER),
     *DIRECTORY,
     *under(
         "Trusted proxies",
@@ -153,7 +153,7 @@ CALLERS: Final = (
 
 
 def _need_first(table: Sequence[Setting]) -> dict[str, tuple[str, ...]]:
-    return {one.name: (table[0].name,) for one in table[1:]}
+    return {setting.name: (table[0].name,) for setting in table[1:]}
 
 
 NEEDS: Final = {

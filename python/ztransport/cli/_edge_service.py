@@ -101,7 +101,10 @@ class EdgeService(Service):
         found: list[Sample] = [("ready", (), self._edge.is_healthy)]
         if isinstance(self._edge, UpstreamEdge):
             upstreams = self._edge.upstreams()
-            found += [("upstream_up", (one["address"],), "down" not in one) for one in upstreams]
+            found += [
+                ("upstream_up", (upstream["address"],), "down" not in upstream)
+                for upstream in upstreams
+            ]
         for step in self._edge._steps:
             if isinstance(step, AuditLog):
                 found += _audit_samples(step)

@@ -75,6 +75,7 @@ class _Chain(bytes):
     """The listener's chain as an item of ``trust``. Its renewal ends no connection."""
 
     is_chain = True
+    """The extension looks for this attribute by name (rust/py/src/material.rs)."""
 
 
 def upstream_arguments(settings: Settings, tls: zt.TLSConfig | None, dial: str) -> dict[str, Any]:
@@ -96,7 +97,7 @@ def upstream_arguments(settings: Settings, tls: zt.TLSConfig | None, dial: str) 
 
 
 def _tls(settings: Settings, shared: zt.TLSConfig | None, dial: str) -> zt.TLSConfig | None:
-    own = [one.flag for one in _TLS if one.name in settings.given]
+    own = [setting.flag for setting in _TLS if setting.name in settings.given]
     if dial == "plaintext":
         if own:
             raise zt.ConfigurationError(f"give --dial plaintext or {own[0]}, not both")
@@ -129,7 +130,7 @@ def _tls(settings: Settings, shared: zt.TLSConfig | None, dial: str) -> zt.TLSCo
 
 def _with_shared_trust(settings: Settings, shared: zt.TLSConfig) -> dict[str, Any]:
     """Return the settings that verify upstreams against the listener's CAs."""
-    trust: list[object] = [one for one in shared.trust if one != "chain"]
+    trust: list[object] = [item for item in shared.trust if item != "chain"]
     crls = (*(settings["upstream_crl"] or ()), *shared.crl_paths)
     chosen: dict[str, Any] = {"trust": trust, "crl_paths": crls, "profile": shared.profile}
     if "chain" in shared.trust:  # which would now mean the chain for upstreams
@@ -157,7 +158,7 @@ def _identities(shared: zt.TLSConfig, profile: str, cause: str) -> tuple[str, ..
     """Return the patterns for upstreams. One that proves its host name needs no grant as well."""
     if not shared.verify_hostname or profile in ("spiffe", "zeebe"):
         return tuple(shared.allowed_identities)
-    denials = tuple(one for one in shared.allowed_identities if one.startswith("!"))
+    denials = tuple(pattern for pattern in shared.allowed_identities if pattern.startswith("!"))
     if denials != shared.allowed_identities:
         _logger.warning(
             "--allowed-identity grants apply to clients only: with %s, an upstream needs the name "

@@ -53,7 +53,7 @@ class GroupedCommand(TyperCommand):
                 shown.setdefault(heading, []).append(row)
         flags = ", ".join(sorted(ctx.help_option_names, key=len))
         shown["Help"] = [(flags, "Show the common options." if omitted else "Show this help.")]
-        if any(getattr(one, "hidden", False) for one in self.params):
+        if any(getattr(option, "hidden", False) for option in self.params):
             shown["Help"].append((_HELP_ALL, "Show all options."))
         for heading, rows in shown.items():
             with formatter.section(heading):
@@ -65,8 +65,10 @@ class GroupedCommand(TyperCommand):
 def _write_omitted(formatter: Any, omitted: dict[str, list[Any]]) -> None:
     """Name the omitted options if the help then fits, and otherwise count them by heading."""
     options = [option for group in omitted.values() for option in group]
-    switches = [flag for one in options if one.is_flag for flag in one.opts + one.secondary_opts]
-    others = [flag for one in options if not one.is_flag for flag in one.opts]
+    switches = [
+        flag for option in options if option.is_flag for flag in option.opts + option.secondary_opts
+    ]
+    others = [flag for option in options if not option.is_flag for flag in option.opts]
     with formatter.section(f"More options (see {_HELP_ALL})"):
         indent = " " * formatter.current_indent
         width = formatter.width - len(indent)

@@ -46,7 +46,7 @@ def each_issuer(settings: Settings) -> list[Settings]:
         settings.warn_of_repeats(options)
     groups = [_completed(own, groups) for own in groups]
     _warn_of_differences(settings, groups)
-    return [_for_one(settings, shared, own) for own in groups]
+    return [_settings_of_issuer(settings, shared, own) for own in groups]
 
 
 def _split(settings: Settings) -> tuple[Options, list[Options]]:
@@ -59,7 +59,7 @@ def _split(settings: Settings) -> tuple[Options, list[Options]]:
             parts[-1].append((name, value))
     groups: list[Options] = []
     for own in parts[1:]:
-        earlier = next((one for one in reversed(groups) if one[0] == own[0]), None)
+        earlier = next((group for group in reversed(groups) if group[0] == own[0]), None)
         if earlier is None or (_has_audience(earlier) and _has_audience(own)):
             groups.append(own)
         else:  # options without an audience cannot stand alone
@@ -105,10 +105,12 @@ def _completed(own: Options, groups: list[Options]) -> Options:
     Besides `_KEYS`, those are required claims at the end of the command line. They could be meant
     for the last set or for all, and the second reading fails closed.
     """
-    found = [one for other in groups if other[0] == own[0] for one in other if one[0] in _KEYS]
+    found = [
+        option for other in groups if other[0] == own[0] for option in other if option[0] in _KEYS
+    ]
     if groups[-1][0] == own[0]:
-        found += [one for one in _after_audience(groups[-1]) if one[0] == "required_claim"]
-    return [*own, *(one for one in found if one[0] not in dict(own))]
+        found += [option for option in _after_audience(groups[-1]) if option[0] == "required_claim"]
+    return [*own, *(option for option in found if option[0] not in dict(own))]
 
 
 def _warn_of_differences(settings: Settings, groups: list[Options]) -> None:
@@ -120,19 +122,19 @@ def _warn_of_differences(settings: Settings, groups: list[Options]) -> None:
             _logger.warning(text, settings.table[name].flag, issuer[1])
 
 
-def _for_one(settings: Settings, shared: Options, own: Options) -> Settings:
-    one = copy.copy(settings)
+def _settings_of_issuer(settings: Settings, shared: Options, own: Options) -> Settings:
+    copied = copy.copy(settings)
     common = {
         name: settings.given[name] for name in settings.given if not settings.table[name].leader
     }
-    one.given = settings.without_options | common
+    copied.given = settings.without_options | common
     for options in (shared, own):
         for name in dict(options):
             value = _value(settings, name, [value for key, value in options if key == name])
             if name == "required_claim":  # an issuer's own required claims add to the shared ones
-                value = tuple(dict.fromkeys((*one.given.get(name, ()), *value)))
-            one.given[name] = value
-    return one
+                value = tuple(dict.fromkeys((*copied.given.get(name, ()), *value)))
+            copied.given[name] = value
+    return copied
 
 
 def _value(settings: Settings, name: str, values: list[object]) -> Any:

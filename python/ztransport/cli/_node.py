@@ -181,7 +181,7 @@ def node_arguments(settings: Settings, *, listens: bool = True) -> dict[str, Any
 
 
 def _tls(settings: Settings, *, listens: bool) -> zt.TLSConfig | None:
-    chosen = [one.flag for one in TLS if settings.given.get(one.name, "none") != "none"]
+    chosen = [setting.flag for setting in TLS if settings.given.get(setting.name, "none") != "none"]
     if settings["plaintext"]:
         if chosen:
             raise zt.ConfigurationError(f"give --plaintext or TLS settings ({chosen[0]}), not both")
@@ -190,11 +190,11 @@ def _tls(settings: Settings, *, listens: bool) -> zt.TLSConfig | None:
         needed = "--certificate-chain and --private-key" if listens else "--trust FILE"
         raise zt.ConfigurationError(f"give {needed}, or --plaintext")
     fields = settings.fields(TLS)
-    for one in TLS:
-        if one.kind is PAIR:
-            fields[one.field] = mapping(settings, one.name)
-        elif one.kind is FILE and _security.is_pem(settings[one.name]):
-            fields[one.name] = fields.pop(one.field)
+    for setting in TLS:
+        if setting.kind is PAIR:
+            fields[setting.field] = mapping(settings, setting.name)
+        elif setting.kind is FILE and _security.is_pem(settings[setting.name]):
+            fields[setting.name] = fields.pop(setting.field)
     return zt.TLSConfig(**fields)
 
 

@@ -39,12 +39,12 @@ def run(app: Callable[..., Any], program: str, arguments: Sequence[str] | None) 
     try:
         code = app(arguments, prog_name=program, standalone_mode=False)
     except MissingExtra as error:
-        leave(f"{program}: {error}", MISTAKE)
+        fail(f"{program}: {error}", MISTAKE)
     except ModuleNotFoundError as error:
         name = str(error.name).partition(".")[0]
-        leave(f"{program}: no module {name}: pip install {name}", MISTAKE)
+        fail(f"{program}: no module {name}: pip install {name}", MISTAKE)
     except (zt.Error, OSError, UnicodeError) as error:
-        leave(f"{program}: {error}", MISTAKE)
+        fail(f"{program}: {error}", MISTAKE)
     except (typer.Abort, KeyboardInterrupt):
         code = INTERRUPTED
     except BaseExceptionGroup as group:  # Trio's nurseries wrap a Ctrl-C
@@ -54,7 +54,7 @@ def run(app: Callable[..., Any], program: str, arguments: Sequence[str] | None) 
     except typer.TyperException as error:
         _exit_with_usage_error(program, error)
     if code == INTERRUPTED:
-        leave(f"{program}: interrupted", code)
+        fail(f"{program}: interrupted", code)
     if code:
         sys.exit(code)
 
@@ -67,7 +67,7 @@ def _open_standard_streams() -> None:
 
 
 class _Pipe(io.FileIO):
-    """A standard stream that drops what is written after its reader has left."""
+    """A standard stream that drops what is written after its reader has closed the pipe."""
 
     def write(self, data: Any, /) -> int:
         try:
@@ -77,9 +77,9 @@ class _Pipe(io.FileIO):
 
 
 def ignore_closed_pipes() -> None:
-    """Let the command run to its own exit code if a reader, such as ``head``, leaves early.
+    """Let the command run to its own exit code if a reader, such as ``head``, exits early.
 
-    Typer would exit with 1 instead, which a script takes for a verdict.
+    Typer would exit with 1 instead, which a script would read as the command's answer.
     """
     for name in ("stdout", "stderr"):
         if (stream := getattr(sys, name)) is not None:
@@ -88,7 +88,7 @@ def ignore_closed_pipes() -> None:
             setattr(sys, name, text)
 
 
-def leave(line: str, code: int) -> NoReturn:
+def fail(line: str, code: int) -> NoReturn:
     """Print an error and exit. It may quote input, so keys and control characters are removed."""
     typer.echo(printable(redacted(line)), err=True)
     sys.exit(code)
@@ -101,4 +101,4 @@ def _exit_with_usage_error(program: str, error: typer.TyperException) -> NoRetur
         typer.echo(message)
         sys.exit(MISTAKE)
     path = getattr(getattr(error, "ctx", None), "command_path", program)
-    leave(f"{program}: {' '.join(message.split()).rstrip('.')}: see {path} --help", MISTAKE)
+    fail(f"{program}: {' '.join(message.split()).rstrip('.')}: see {path} --help", MISTAKE)

@@ -128,7 +128,7 @@ class Setting:
 
 def under(heading: str, *settings: Setting) -> tuple[Setting, ...]:
     """Return the settings with the heading under which the help lists them."""
-    return tuple(replace(one, heading=heading) for one in settings)
+    return tuple(replace(setting, heading=heading) for setting in settings)
 
 
 def _text(value: object) -> str:
@@ -156,15 +156,15 @@ class Settings:
         options: Mapping[str, Any],
         order: Sequence[tuple[str, object]] = (),
     ) -> None:
-        self.table = {one.name: one for one in table}
-        self._by_key = {one.field: one for one in table if one.field} | self.table
+        self.table = {setting.name: setting for setting in table}
+        self._by_key = {setting.field: setting for setting in table if setting.field} | self.table
         self.order = order
         """The command line's options as pairs of name and value, in order and with repeats."""
         self.worker: Worker | None = None
         """This process's identity under ``--workers``; `None` without a supervisor."""
         chosen = self._from_options(options)
-        leaders = {one.leader for one in table if len(self.values_of(one.leader)) > 1}
-        self._grouped = {one.name for one in table if one.leader in leaders} - leaders
+        leaders = {setting.leader for setting in table if len(self.values_of(setting.leader)) > 1}
+        self._grouped = {setting.name for setting in table if setting.leader in leaders} - leaders
         """The settings that are given separately for each value of a repeated option, such as
         ``--audience`` for each ``--issuer``.
         """
@@ -186,11 +186,13 @@ class Settings:
             {name: chosen[name] for name in chosen if name not in self._grouped}, OPTIONS
         )
         self.given |= chosen
-        self.warn_of_repeats([one for one in order if one[0] not in self._grouped | leaders])
+        self.warn_of_repeats(
+            [option for option in order if option[0] not in self._grouped | leaders]
+        )
 
     def values_of(self, name: str) -> list[object]:
         """Return the values that the command line gives a setting, with repeats."""
-        return [value for one, value in self.order if one == name]
+        return [value for given, value in self.order if given == name]
 
     def warn_of_repeats(self, options: Sequence[tuple[str, object]]) -> None:
         """Warn about each single-valued security option that is repeated, and name the winner."""
@@ -218,12 +220,16 @@ class Settings:
 
     def fields(self, table: Iterable[Setting]) -> dict[str, Any]:
         """Return the settings of ``table`` that have a value, as library keyword arguments."""
-        values = {one.field or one.name: self[one.name] for one in table}
+        values = {setting.field or setting.name: self[setting.name] for setting in table}
         return {name: value for name, value in values.items() if value is not None}
 
     def check_required(self) -> None:
         """Raise `ConfigurationError` if a required setting has no value."""
-        missing = [one.flag for one in self.table.values() if one.required and not self[one.name]]
+        missing = [
+            setting.flag
+            for setting in self.table.values()
+            if setting.required and not self[setting.name]
+        ]
         if missing:
             raise ConfigurationError(f"these options are required: {', '.join(missing)}")
 
@@ -274,7 +280,7 @@ class Settings:
         """
         for key, value in entries.items():
             if key == "gateway" and kind is _values.PAIR:
-                continue  # Among identities, this is the usual name of a node or role.
+                continue  # In a table of identities, this key names a node or a role.
             if (setting := self._resembled(key, value)) is None or _is_inline(file, table):
                 continue
             text = (

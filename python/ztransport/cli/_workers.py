@@ -172,7 +172,7 @@ class _Supervisor:
         if worker.pid == 0:
             os.dup2(stdin, STDIN)
             os.dup2(stdout, STDOUT)
-            for end in (end for one in self._workers for end in (one.stdin, one.stdout)):
+            for end in (end for worker in self._workers for end in (worker.stdin, worker.stdout)):
                 if end >= 0:
                     os.close(end)
         else:

@@ -31,7 +31,7 @@ def add_zeebe(settings: Settings, role: Role) -> None:
     if file is None and not any(name.upper().startswith(prefixes) for name in os.environ):
         return
     zeebe = ZeebeConfig(file, role)
-    for key in (*settings.table, *(one.field for one in TLS if one.field)):
+    for key in (*settings.table, *(setting.field for setting in TLS if setting.field)):
         places = (key, *(f"{section}.{key}" for section in (*SECTIONS, "ztransport")))
         if place := next(filter(zeebe.properties.is_in_file, places), None):
             raise ConfigurationError(f"{file}: {place} is not Zeebe's: write it into a TOML file")
@@ -64,6 +64,8 @@ def _add_tls(settings: Settings, zeebe: ZeebeConfig) -> None:
         return
     if settings["plaintext"]:
         raise ConfigurationError("give --plaintext or enable TLS in Zeebe's settings, not both")
-    for one in TLS:
-        value = getattr(tls, one.field or one.name)
-        settings.given.setdefault(one.name, [*value.items()] if isinstance(value, dict) else value)
+    for setting in TLS:
+        value = getattr(tls, setting.field or setting.name)
+        settings.given.setdefault(
+            setting.name, [*value.items()] if isinstance(value, dict) else value
+        )

@@ -80,7 +80,8 @@ def check(
         check_choice("--source", source, get_args(_calls.Source))
     source = source or ("token" if issuer else None)
     rules = read(file)
-    # The edge's options are unknown here. It has at least the logins that are named.
+    # This command does not know the edge's options. It assumes that the edge accepts the logins
+    # that the rules or the arguments name.
     own = Logins(frozenset(filter(None, [source])), frozenset(filter(None, [issuer])))
     logins = origins.listed(rules).joined(own)
     origins.check(file, rules, logins, enforce=True)

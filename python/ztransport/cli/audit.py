@@ -88,7 +88,7 @@ def audit_verify(
         else:
             name = f"{printable(str(folder.relative_to(log)))}: "
             found = verify(folder, verifier, first_file=first_file)
-        found.others = [one for one in found.others if folder / one not in folders]
+        found.others = [name for name in found.others if folder / name not in folders]
         typer.echo(name + _describe(found))
 
 

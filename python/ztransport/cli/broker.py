@@ -10,7 +10,7 @@ from ztransport._errors import ConfigurationError
 from ztransport.broker._server import SUBSCRIBER_HOLD_SECONDS, open_broker
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
-from ztransport.cli._run import FAILED, leave
+from ztransport.cli._run import FAILED, fail
 from ztransport.cli._server import SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._values import BYTES, COUNT, NAME, SECONDS, Kind
@@ -127,7 +127,7 @@ async def _broker(settings: Settings) -> None:
     lost, unacknowledged = broker._leftovers.subscribers()
     states = {"are lost for": lost, "were sent, but are unacknowledged by": unacknowledged}
     if faults := [f"{state} {_listed(names)}" for state, names in states.items() if names]:
-        leave(
+        fail(
             f"ztransport broker: confirmed messages {', and '.join(faults)}: let subscribers catch"
             " up before a stop, or raise --drain-timeout",
             FAILED,

@@ -14,7 +14,7 @@ import typer
 import ztransport as zt
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, mapping, node_arguments, node_table
-from ztransport.cli._run import FAILED, leave
+from ztransport.cli._run import FAILED, fail
 from ztransport.cli._settings import Setting, Settings, under
 from ztransport.cli._terminal import printable
 from ztransport.cli._unused_tls import check_unused_tls
@@ -46,7 +46,7 @@ async def _request(
     except zt.ConfigurationError:
         raise
     except zt.Error as error:
-        leave(f"ztransport request: {type(error).__name__}: {error}", FAILED)
+        fail(f"ztransport request: {type(error).__name__}: {error}", FAILED)
     if sys.stdout.isatty():
         text = "\n".join(map(printable, reply.decode(errors="replace").splitlines()))
         reply = f"{text}\n".encode(sys.stdout.encoding, "replace")

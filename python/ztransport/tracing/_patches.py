@@ -1,4 +1,8 @@
-"""Wraps the calls and handlers of nodes in spans, and removes the wrappers again."""
+"""Wraps the calls and handlers of nodes in spans, and removes the wrappers again.
+
+Trace a new call through a hook, such as `Peer._in_span`, and do not replace its method. A fast path
+that bypasses a replaced method must otherwise test whether it was replaced.
+"""
 
 from __future__ import annotations
 
@@ -146,8 +150,8 @@ def _returned_error(result: object, quorum: int | None) -> Error | None:
 def _blocking(tracer: Tracer, kinds: Mapping[str, SpanKind]) -> InSpan:
     """Trace a blocking call in its own thread.
 
-    A logging handler may be calling, and hold its lock. If the span ended in the loop's thread, an
-    exporter's warning would wait there for that lock for good.
+    The caller may be a logging handler that holds its lock. If the span ended in the loop's thread,
+    a warning of the exporter would wait there for that lock, and both threads would deadlock.
     """
 
     def traced(

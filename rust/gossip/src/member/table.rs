@@ -214,14 +214,14 @@ impl Table {
     /// subtracts it if `add` is false.
     fn count(&mut self, record: &Record, add: bool) {
         let hash = fingerprint(self.digest_key, record);
-        let one = u32::from(record.state.is_present());
-        self.state_changes += u64::from(one);
-        let (hash, one) = if add {
-            (hash, one)
+        let present = u32::from(record.state.is_present());
+        self.state_changes += u64::from(present);
+        let (hash, present) = if add {
+            (hash, present)
         } else {
-            (hash.wrapping_neg(), one.wrapping_neg())
+            (hash.wrapping_neg(), present.wrapping_neg())
         };
-        self.adjust_digest(record.sid, hash, one);
+        self.adjust_digest(record.sid, hash, present);
     }
 
     /// Adds `hash` to the table's hash and to the bucket of the member `sid`, and `present` to the

@@ -1,7 +1,7 @@
 //! An exhaustive model check of key rotation, running the production code. Three processes install
 //! a key, also twice, mistyped or while joining; start with only the old or the new one; leave,
-//! crash, return and are wrongly declared dead. Messages may be reordered,
-//! duplicated, delayed or lost, and reach any member that has their key.
+//! crash, return and are wrongly declared dead. Messages may be reordered, duplicated, delayed or
+//! lost, and reach any member that has their key.
 
 use std::collections::HashMap;
 
