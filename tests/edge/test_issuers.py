@@ -15,7 +15,7 @@ from tests.support.edges import in_thread
 from tests.support.issuers import JWK, OWN, PARTNER, bearer, jwks
 from tests.support.upstreams import edge, upstream
 from tests.support.waiting import until
-from ztransport.cli._abbreviations import in_order
+from ztransport.cli._command import in_order
 from ztransport.cli._edge_callers import CALLERS, authentication_of
 from ztransport.cli._settings import Settings
 from ztransport.edge import Access, Caller, Rule

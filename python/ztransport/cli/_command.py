@@ -16,9 +16,9 @@ import trio
 from ztransport._core.admission import is_command
 from ztransport._errors import ConfigurationError
 from ztransport.cli import _run, _zeebe
-from ztransport.cli._abbreviations import in_order, written_out
 from ztransport.cli._help import GroupedCommand
 from ztransport.cli._settings import Settings
+from ztransport.cli._values import FLAG
 from ztransport.cli._workers import WORKERS, fork_workers
 
 if TYPE_CHECKING:
@@ -98,8 +98,30 @@ def run_with_settings(
     text = (inspect.getdoc(body) or "") + HELP + (_zeebe.HELP if zeebe_role else "")
     app.command(cls=_TextCommand, help=text, context_settings=app.info.context_settings)(command)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    given = written_out(name, table, sys.argv[1:] if arguments is None else arguments)
+    given = list(sys.argv[1:] if arguments is None else arguments)
     _run.run(app, f"ztransport {name}", given)
+
+
+def in_order(table: Sequence[Setting], arguments: Sequence[str]) -> list[tuple[str, str | bool]]:
+    """Return each option's name and value in command-line order, including repeated options.
+
+    typer reports neither the order nor the repeats.
+    """
+    by_flag = {setting.flag: setting for setting in table}
+    negated = {f"--no-{setting.flag[2:]}": setting for setting in table if setting.kind is FLAG}
+    found: list[tuple[str, str | bool]] = []
+    rest = iter(arguments)
+    for argument in rest:
+        option, equals, value = argument.partition("=")
+        if argument == "--":
+            break
+        if (setting := by_flag.get(option) or negated.get(option)) is None:
+            continue
+        if setting.kind is FLAG:
+            found.append((setting.name, option in by_flag))
+        else:
+            found.append((setting.name, value if equals else next(rest, "")))
+    return found
 
 
 def _raise_open_files_limit() -> None:
