@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
 from ztransport._errors import ConfigurationError, redacted
-
-_logger = logging.getLogger("ztransport")
 
 
 class MissingExtra(ModuleNotFoundError):
@@ -30,13 +27,10 @@ def edge_extra(package: str) -> Iterator[None]:
         raise MissingExtra(text, name=error.name) from None
 
 
-def check_flag(name: str, value: object) -> bool:
-    """Return a flag as a `bool`. Refuse `None` and ``""``, which must not turn a check off."""
-    if type(value) is int and value in (0, 1):
-        _logger.warning("%s=%d is read as %s: write True or False", name, value, bool(value))
-    elif not isinstance(value, bool):
+def check_flag(name: str, value: object) -> None:
+    """Refuse anything but a `bool`. A value such as `None` or ``""`` must not turn a check off."""
+    if not isinstance(value, bool):
         raise ConfigurationError(f"{name} must be True or False, not {type(value).__name__}")
-    return bool(value)
 
 
 def check_given(name: str, value: object) -> None:

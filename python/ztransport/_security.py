@@ -187,7 +187,7 @@ class TLSConfig:
         for name, choices in kinds.items():
             check_choice(name, getattr(self, name), get_args(choices))
         for name in ("verify_hostname", "close_at_expiry", "require_alpn", "accept_absent_alpn"):
-            object.__setattr__(self, name, check_flag(name, getattr(self, name)))
+            check_flag(name, getattr(self, name))
         self._check_collections()
 
     def _check_collections(self) -> None:
