@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from ztransport._buffers import checked_view
 from ztransport._errors import Closed, ConfigurationError, Error, Overloaded, QuorumMissed
+from ztransport._group import verdicts
 from ztransport._group.calls import Call, ask, frozen
 from ztransport._group.pool import outlast
 from ztransport._group.replica import described
@@ -177,7 +179,7 @@ class Tallies:
         for tally, position, outcome in self.router.take_deferred():
             call, (replica, peer) = self.call_of(tally), tally.slot(position)
             if isinstance(outcome, bytes):
-                call.ended(replica, None)
+                verdicts.replied(self._pool, replica, call.subject)
                 continue
             if outcome is not None:
                 call.report(replica, peer, outcome)
@@ -195,7 +197,7 @@ class Tallies:
         def attempt(replica: Replica) -> Awaitable[bytes]:
             return ask(call, replica, tally.payload, tally.metadata)
 
-        wait = partial(_queue_for_dial, memoryview(tally.payload).nbytes)
+        wait = partial(_queue_for_dial, checked_view(tally.payload).nbytes)
         try:
             await at_replica(call, tally, position, attempt, wait)
         except Overloaded as error:

@@ -315,7 +315,7 @@ def report_cancellation(pool: Pool, replica: Replica, cause: BaseException) -> N
     verdicts.report(pool, replica, cause)
 
 
-async def open_stream(
+async def open_stream(  # noqa: C901 - its callbacks share the current replica
     call: Call, payload: Payload, metadata: Metadata | None, deadline: float = math.inf
 ) -> Stream:
     """Open a stream at one of a group's peers, within the timeout of ``call``.
@@ -328,7 +328,7 @@ async def open_stream(
     never end.
     """
     pool = call.pool
-    if pool.is_grpc:
+    if pool.is_grpc:  # The retries of a gRPC stream are paid from the budget, so it earns some.
         pool.counts.count_call()
     replica: Replica
 
@@ -399,5 +399,5 @@ async def ask(
         raise
     finally:
         replica.end()
-    call.ended(replica, None)
+    verdicts.replied(pool, replica, call.subject)
     return reply

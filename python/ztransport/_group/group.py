@@ -237,8 +237,8 @@ class Group:
                         waiter.throw(cause)  # It explains a future that belongs to another loop.
                     raise
                 else:
-                    if replica.failures or pool.is_grpc:
-                        verdicts.report(pool, replica, None, subject)
+                    if replica.failures or replica.suspicion or pool.is_grpc:
+                        verdicts.replied(pool, replica, subject)
                     return reply
                 finally:
                     replica.end()

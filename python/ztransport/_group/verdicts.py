@@ -125,6 +125,17 @@ def report(
         _count_error(pool, replica, error)
 
 
+def replied(pool: ReplicaSet, replica: Replica, subject: str) -> None:
+    """Record the reply to a request, if that can change a verdict. Most replies cannot.
+
+    `Router::needs_verdict` in the extension has the same condition. Hot paths skip this call for a
+    ZT/1 replica that has no failures and no suspicion.
+    """
+    is_suspected = subject in replica.suspicion or (subject, "") in replica.failing_callers
+    if pool.is_grpc or replica.failures or is_suspected:
+        report(pool, replica, None, subject)
+
+
 def answered(pool: ReplicaSet, replica: Replica) -> None:
     """Record a call's result or first message, which show that a server has accepted the call."""
     if replica.health == "stalled":  # An unavailable server may only be finishing its old calls.

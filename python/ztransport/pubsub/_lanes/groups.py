@@ -115,7 +115,7 @@ class GroupPublish(Publish):
                     if lane.held and (first := lane.held[0].notifier):
                         first.notify()  # It may wait for the end of a silence.
                     if replica.failures or replica.suspicion:
-                        verdicts.report(pool, replica, None, lane_wire.PLAIN)
+                        verdicts.replied(pool, replica, lane_wire.PLAIN)
                     return reply
                 finally:
                     replica.running -= 1

@@ -204,7 +204,7 @@ impl Router {
         Ok(is_sent)
     }
 
-    /// Whether a reply must be reported to `verdicts.py`. `needs_verdict` there has the same rule.
+    /// Whether a reply must be reported to `verdicts.py`. `replied` there has the same condition.
     pub(super) fn needs_verdict(
         &self,
         replica: &Replica<'_>,
