@@ -1,7 +1,8 @@
 """Checks whom a listener admits.
 
-Settings that cannot do what they say stop the start. Those with valid uses, such as a migration to
-TLS, get a warning. A reload never fails here, because that would hold back a renewed certificate.
+A node refuses to listen with settings that would not restrict its clients as intended. Risky
+settings with valid uses, such as a migration to TLS, get a warning. A reload only warns, because
+its failure would hold back a renewed certificate.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ class Admission:
                 f"from any system CA: {self._remedy()}"
             )
         if accepts_tls and self._sole_public_ca is not None:
-            yield self._of_public_ca()
+            yield self._public_ca_text()
         verifies_clients = tls.client_auth != "none" or _has_identity_rules(tls)
         if not tls.crl_paths or (accepts_tls and verifies_clients):
             return
@@ -116,17 +117,17 @@ class Admission:
                 "clients have moved"
             )
         if self._sole_public_ca is not None and accept != "plaintext":
-            yield self._of_public_ca()
+            yield self._public_ca_text()
         if self._system_ca is not None and accept != "plaintext":
-            yield self._of_system_ca(tls)
+            yield self._system_ca_text(tls)
 
-    def _of_public_ca(self) -> str:
+    def _public_ca_text(self) -> str:
         return (
             f"only public CAs are trusted, such as {self._sole_public_ca}, and they admit no "
             f"client unless names are granted: {self._remedy()}"
         )
 
-    def _of_system_ca(self, tls: TLSConfig) -> str:
+    def _system_ca_text(self, tls: TLSConfig) -> str:
         spell = self._spell
         trust = (
             f"the default {spell('trust', 'chain')}" if tls.trust == ("chain",) else "this trust"

@@ -66,9 +66,9 @@ class Reader(InboxReader):
         callers = [self._caller] if loop is None else [self._caller, loop.creator]
         return next((each for each in callers if not (each is None or self._has_ended(each))), None)
 
-    def is_working(self, seconds_away_max: float) -> bool:
-        """Whether it has a message in hand or waiting, and has not stopped reading."""
-        is_recent = self.is_bare and self.seconds_away <= seconds_away_max
+    def is_working(self, idle_seconds_max: float) -> bool:
+        """Whether the reader still reads, and is processing a message or has more to take."""
+        is_recent = self.is_bare and self.seconds_since_read <= idle_seconds_max
         return (is_recent or self._running_loop() is not None) and self.is_busy
 
     def _running_loop(self) -> ReadingLoop | None:
@@ -83,7 +83,7 @@ class Readers:
         self.broker_subscriptions: set[Callable[[], bool]] = set()
         """For each open `pubsub.subscribe` block, a test of whether it may still have work."""
         self._readers: set[ref[Reader]] = set()
-        """A `WeakSet` could not be iterated while another thread adds to it."""
+        """This is no `WeakSet`, which cannot be iterated while another thread adds to it."""
         self._excused: list[object] = []
         self._drain_began: float | None = None
 
@@ -93,7 +93,7 @@ class Readers:
 
     @contextmanager
     def excusing(self, callers: Iterable[object]) -> Iterator[None]:
-        """Leave out these tasks or threads, which wait for a drain and so cannot read."""
+        """Exclude these tasks or threads, which wait for a drain and so cannot read."""
         callers = list(callers)
         self._excused += callers
         try:
@@ -111,7 +111,7 @@ class Readers:
         now = time.monotonic()
         if self._drain_began is None:
             self._drain_began = now
-        seconds_away_max = BARE_READ_SECONDS + now - self._drain_began
+        idle_seconds_max = BARE_READ_SECONDS + now - self._drain_began
         readers = filter(None, (reader() for reader in self._readers.copy()))
-        callers = [each.caller() for each in readers if each.is_working(seconds_away_max)]
+        callers = [each.caller() for each in readers if each.is_working(idle_seconds_max)]
         return sum(caller is not None and caller not in self._excused for caller in callers)

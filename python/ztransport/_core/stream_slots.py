@@ -61,10 +61,10 @@ class _Claims:
 
     async def wait_for_upload(self, seconds: float) -> bool:
         """Wait for a dropped upload to end, and return whether to try again."""
-        left = min(seconds, self.changed_at + UPLOAD_WAIT_SECONDS - time.monotonic())
-        if not self.dropped or left <= 0:
+        timeout = min(seconds, self.changed_at + UPLOAD_WAIT_SECONDS - time.monotonic())
+        if not self.dropped or timeout <= 0:
             return False
-        return await base.running().wait_bounded(self.changed.wait(), left, shield=False)
+        return await base.running().wait_bounded(self.changed.wait(), timeout, shield=False)
 
 
 class StreamSlots:

@@ -27,7 +27,8 @@ class _Loop(Generic[Item]):
         self._subscription, self._method = subscription, method
         self._creator = subscription._caller()
         self._token: ReadingLoop | None = None
-        # The first read finds nothing, and so reaches `_begin` at no cost to the later ones.
+        # `NoneType()` returns `None`, so the first read reaches `_begin` without a test in the
+        # path of every later read.
         self._take: Callable[[], Item | None] = NoneType
 
     def __aiter__(self) -> Self:
@@ -44,7 +45,7 @@ class _Loop(Generic[Item]):
         return item
 
     def _begin(self) -> None:
-        """Join the current task's reader. Another task may have made the iterator."""
+        """Register the loop for the current task, which may not be the iterator's creator."""
         reader = self._subscription._task_reader()
         self._take = self._method.__get__(reader)
         self._token = reader.begin_loop(self._creator)

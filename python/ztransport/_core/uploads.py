@@ -1,4 +1,4 @@
-"""Keeps a block that has only sent on a stream from ending as if its messages were kept."""
+"""Confirms an upload at the end of its ``with`` block, so that no message is lost in silence."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def confirm(stream: StreamCore) -> None:
 
 
 def _has_seen_outcome(stream: StreamCore) -> bool:
-    """Whether the program leaves a finished stream with what it has waited for, or has given up.
+    """Whether the program has read a finished stream's outcome, or has stopped waiting for it.
 
     The block's own task knows what it has read. Another task may only be showing progress, so its
     reads count only if it has ended with the reply to a single message, as in `asyncio.wait_for`.

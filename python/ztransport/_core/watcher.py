@@ -65,12 +65,12 @@ class Watcher:
 
     def may_be_unfinished(self, found: Stamps, now: float, wall: float, quiet: float) -> bool:
         """Whether to wait, because a file was written within ``quiet`` seconds of ``wall``."""
-        fresh = [one for one in found.values() if one and abs(wall - one.written_ns / 1e9) < quiet]
+        fresh = [stamp for stamp in found.values() if stamp and abs(wall - stamp.written_ns / 1e9) < quiet]
         if not fresh:
             return False
         # Bound the wait: constant rewriting must not delay a revocation, or the removal of a user.
         self._overdue_at = min(self._overdue_at, now + 2 * quiet)
-        return now < self._overdue_at or not all(one.size for one in fresh)
+        return now < self._overdue_at or not all(stamp.size for stamp in fresh)
 
     def end_wait(self) -> None:
         """Note that a load begins, so that the next change gets a wait of its own."""

@@ -416,7 +416,7 @@ def is_status(error: BaseException) -> TypeGuard[Error]:
     """Whether a servicer's exception decides the status, instead of being `unexpected`."""
     if isinstance(error, Rejected):
         return not error._has_escaped()
-    # The node tells the `LimitExceeded` of this call's own stream from that of a nested call.
+    # The node hides a `LimitExceeded` later if it comes from a nested call, and not from this one.
     return isinstance(error, LimitExceeded) or (isinstance(error, Error) and error._is_passed_on)
 
 
@@ -425,7 +425,7 @@ def unexpected(
 ) -> ServicerFailure:
     """Return the status for an exception, with any code and details that the servicer has set."""
     if shared.expose_errors:
-        details = f"Unexpected {type(error)}: {text_of(error)}"  # as grpc.aio words it
+        details = f"Unexpected {type(error)}: {text_of(error)}"  # This is grpc.aio's wording.
     return ServicerFailure(code or UNKNOWN, details or WITHHELD, error)
 
 

@@ -36,8 +36,8 @@ class Method:
         self.request_streaming: bool = handler.request_streaming
         self.response_streaming: bool = handler.response_streaming
         kinds = (
-            "stream" if one else "unary"
-            for one in (self.request_streaming, self.response_streaming)
+            "stream" if is_streaming else "unary"
+            for is_streaming in (self.request_streaming, self.response_streaming)
         )
         self.behavior: Callable[..., Any] = getattr(handler, "_".join(kinds))
         self.is_async = _is_async(self.behavior)

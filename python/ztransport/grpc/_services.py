@@ -111,8 +111,8 @@ class Services(_Base):
         if not self._nodes:
             self._shared = Shared(Portal(node), self._encoding, self._expose_errors)
         self._nodes.append(node)
-        limits = [one._limits for one in self._nodes]
-        largest = max(one.grpc_response_bytes_max or one.message_bytes_max for one in limits)
+        limits = [node._limits for node in self._nodes]
+        largest = max(each.grpc_response_bytes_max or each.message_bytes_max for each in limits)
         self._shared = self._shared._replace(response_bytes_max=largest)
         node._on_stop_handlers(self._unstarted.refuse_all)
         for path in self._methods:

@@ -80,7 +80,7 @@ pub(crate) fn read(headers: &HeaderMap, content_type: Option<&HeaderValue>) -> O
 #[must_use]
 pub fn joined(block: &[u8]) -> Cow<'_, [u8]> {
     let keys = || metadata::pairs(block).map(|(key, _)| key);
-    if keys().zip(keys().skip(1)).all(|(one, next)| one != next) {
+    if keys().zip(keys().skip(1)).all(|(key, next)| key != next) {
         return Cow::Borrowed(block);
     }
     let (pairs, mut joined) = (metadata::pairs(block).collect::<Vec<_>>(), Vec::new());

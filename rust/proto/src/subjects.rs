@@ -87,7 +87,9 @@ impl Outgoing {
     #[must_use]
     pub(crate) fn is_ordered(&self, number: u16) -> bool {
         let subject = self.subjects.get(index_of(number));
-        subject.is_some_and(|one| &*one.name == "publish" || one.name.starts_with("zt/publish/"))
+        subject.is_some_and(|subject| {
+            &*subject.name == "publish" || subject.name.starts_with("zt/publish/")
+        })
     }
 
     /// Whether so many subject numbers are assigned that a new subject should try to reuse one.

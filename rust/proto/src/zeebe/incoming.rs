@@ -181,19 +181,19 @@ mod tests {
     #[test]
     fn w_80_a_request_counts_against_the_request_limit_until_its_reply_is_sent() {
         let mut incoming = Incoming::default();
-        let (one, two) = (incoming.begin(7, 1, 10), incoming.begin(7, 2, 10));
+        let (first, second) = (incoming.begin(7, 1, 10), incoming.begin(7, 2, 10));
         assert!(!incoming.fits(0, NARROW, WIDE));
         assert_eq!(
-            (incoming.find(one), incoming.find(two)),
+            (incoming.find(first), incoming.find(second)),
             (Some((7, 1)), Some((7, 2)))
         );
-        incoming.complete(one, 50, 10);
-        assert_eq!((incoming.find(one), incoming.running()), (None, 1));
+        incoming.complete(first, 50, 10);
+        assert_eq!((incoming.find(first), incoming.running()), (None, 1));
         incoming.note_sent(49);
         assert!(!incoming.fits(0, NARROW, WIDE));
         incoming.note_sent(50);
         assert!(incoming.fits(0, NARROW, WIDE));
-        incoming.complete(one, 60, 10);
+        incoming.complete(first, 60, 10);
         assert_eq!(incoming.running(), 1);
     }
 

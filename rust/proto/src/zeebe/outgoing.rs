@@ -155,9 +155,9 @@ mod tests {
     #[test]
     fn w_77_replies_are_classified_as_awaited_late_one_way_or_unknown() {
         let mut outgoing = Outgoing::default();
-        let (one, two) = (outgoing.insert(10, None, 0), outgoing.insert(20, None, 5));
+        let (first, second) = (outgoing.insert(10, None, 0), outgoing.insert(20, None, 5));
         let third = outgoing.next_one_way_id();
-        assert_eq!((one, two, third), (1, 2, 3));
+        assert_eq!((first, second, third), (1, 2, 3));
         assert_eq!(outgoing.complete(2), ReplyMatch::Waiting(20));
         assert_eq!(outgoing.complete(4), ReplyMatch::Unknown);
         assert_eq!(outgoing.complete(0), ReplyMatch::Unknown);

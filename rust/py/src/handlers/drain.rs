@@ -74,7 +74,7 @@ impl Core {
         }
     }
 
-    /// Leaves a handler out of its node's drain. One that drains its own node would otherwise wait
+    /// Excludes a handler from its node's drain. One that drains its own node would otherwise wait
     /// for itself.
     pub(crate) fn excuse(&mut self, py: Python<'_>, key: NodeKey, new: Excused) {
         if let Some(known) = self.excused(key, &new.call) {

@@ -80,7 +80,7 @@ impl IdleTasks {
             return released;
         }
         for tasks in self.by_node.values_mut() {
-            let overdue = tasks.partition_point(|one| one.until <= now);
+            let overdue = tasks.partition_point(|task| task.until <= now);
             released.extend(tasks.drain(..overdue.min(RELEASES_PER_TURN - released.len())));
         }
         self.by_node.retain(|_, tasks| !tasks.is_empty());

@@ -23,7 +23,7 @@ pub(crate) struct InboxReader {
     /// Whether the last read has returned something.
     has_item: AtomicBool,
     is_bare: AtomicBool,
-    /// When the last bare read returned something, by `whole_seconds`.
+    /// The time of the last bare read, from `whole_seconds`.
     read_at: AtomicI64,
 }
 
@@ -54,7 +54,7 @@ impl InboxReader {
         self.note(self.inbox.get().take_all(py, true))
     }
 
-    /// Whether it reads outside a loop, as with ``anext``, and the subscription is open.
+    /// Whether the caller reads outside a loop, as with ``anext``, from an open subscription.
     #[getter]
     fn is_bare(&self) -> bool {
         self.is_bare.load(Relaxed) && !self.inbox.get().is_closed()
@@ -65,15 +65,15 @@ impl InboxReader {
         self.is_bare.store(is_bare, Relaxed);
     }
 
-    /// Whether it has taken something and not asked for more, or has messages left to take.
+    /// Whether the caller has taken a message and not requested the next, or more are buffered.
     #[getter]
     fn is_busy(&self) -> bool {
         self.has_item.load(Relaxed) || self.inbox.get().unread() > 0
     }
 
-    /// The whole seconds since its last bare read; 0 if it is waiting for a message.
+    /// The whole seconds since the last bare read; 0 while the caller waits for a message.
     #[getter]
-    fn seconds_away(&self) -> i64 {
+    fn seconds_since_read(&self) -> i64 {
         match self.has_item.load(Relaxed) {
             true => whole_seconds() - self.read_at.load(Relaxed),
             false => 0,

@@ -148,7 +148,12 @@ impl Workers {
         let Some(key) = key else { return };
         if self.running.contains(key) {
             self.lost[0].push(key);
-        } else if !outlives_peer && !self.scheduler.assigned().any(|one| one.key == Some(key)) {
+        } else if !outlives_peer
+            && !self
+                .scheduler
+                .assigned()
+                .any(|assigned| assigned.key == Some(key))
+        {
             self.wanted.remove(key);
         }
     }
@@ -292,7 +297,7 @@ impl Core {
     fn wake_idle(&mut self, node: NodeKey) -> Option<Py<Worker>> {
         let idle = &mut Workers::of(&mut self.workers).idle;
         let found = std::iter::from_fn(|| idle.pop(node))
-            .find(|one| self.waiters.get(one.token).is_some())?;
+            .find(|idle| self.waiters.get(idle.token).is_some())?;
         self.wake([found.token]);
         Some(found.worker)
     }
@@ -304,8 +309,8 @@ impl Core {
         let released = Workers::of(&mut self.workers)
             .idle
             .overdue(&mut self.engine);
-        self.wake(released.iter().map(|one| one.token));
-        released.into_iter().map(|one| one.worker).collect()
+        self.wake(released.iter().map(|idle| idle.token));
+        released.into_iter().map(|idle| idle.worker).collect()
     }
 
     /// Removes an ended task from the pool, and returns it to be dropped after the engine is

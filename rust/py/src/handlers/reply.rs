@@ -79,7 +79,7 @@ impl Reply {
             body,
             false,
         )?;
-        // A write costs a thread less than waking the event loop for it.
+        // An application thread writes the reply itself, which is faster than waking the event loop.
         let engine = self.peer_handle.get().engine.get();
         match engine.is_application_thread() {
             true => engine.with(payload.py(), |core| core.pace(true)),

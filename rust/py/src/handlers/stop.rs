@@ -18,7 +18,11 @@ pub(crate) fn stop(engine: &Bound<'_, Engine>, key: NodeKey) -> PyResult<()> {
     let (py, own) = (engine.py(), engine.get());
     let found = own.with_node(py, key, |node| {
         node.routes.is_stopped = true;
-        let excused: Vec<_> = node.excused.iter().map(|one| one.call.as_ptr()).collect();
+        let excused: Vec<_> = node
+            .excused
+            .iter()
+            .map(|handler| handler.call.as_ptr())
+            .collect();
         (take(&mut node.on_stop), node.call_queue.take(), excused)
     })?;
     let Some((callbacks, call_queue, excused)) = found else {
