@@ -19,7 +19,9 @@ def explain() -> tuple[str, str]:
     version = trio.__version__
     if is_safe_mode():
         return f"{VARIABLE} is set", "unset it"
-    newest = max(trio_internals.TESTED_VERSIONS, key=lambda version: [*map(int, version.split("."))])
+    newest = max(
+        trio_internals.TESTED_VERSIONS, key=lambda version: [*map(int, version.split("."))]
+    )
     remedy = f"upgrade ztransport, or install trio=={newest}"
     if not trio_internals.is_admitted():
         return f"Trio {version} is untested", remedy

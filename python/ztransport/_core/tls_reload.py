@@ -93,7 +93,10 @@ class Rotation:
     @property
     def files(self) -> tuple[Path, ...]:
         """The watched files. Those whose paths functions return join them at each load."""
-        return (*self._tls.files(), *(function.file for function in self._functions if function.file))
+        return (
+            *self._tls.files(),
+            *(function.file for function in self._functions if function.file),
+        )
 
     def load(self) -> Material:
         """Load and validate all TLS settings. This blocks, so call it in a worker thread.

@@ -65,7 +65,11 @@ class Watcher:
 
     def may_be_unfinished(self, found: Stamps, now: float, wall: float, quiet: float) -> bool:
         """Whether to wait, because a file was written within ``quiet`` seconds of ``wall``."""
-        fresh = [stamp for stamp in found.values() if stamp and abs(wall - stamp.written_ns / 1e9) < quiet]
+        fresh = [
+            stamp
+            for stamp in found.values()
+            if stamp and abs(wall - stamp.written_ns / 1e9) < quiet
+        ]
         if not fresh:
             return False
         # Bound the wait: constant rewriting must not delay a revocation, or the removal of a user.
