@@ -76,7 +76,7 @@ async def test_a_read_from_the_wrong_thread_consumes_no_message(backend: Backend
 
         def steal() -> None:
             try:
-                inbox._messages()
+                anext(inbox.batches()).send(None)
             except backend.zt.WrongThread as error:
                 refused.append(error)
 

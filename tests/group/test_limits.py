@@ -147,7 +147,7 @@ async def test_a_busy_server_is_silent_only_if_the_same_probe_stays_unanswered(
         SimpleNamespace(sent=SimpleNamespace(pings=sent), received=SimpleNamespace(pings=received))
         for sent, received in (earlier, later)
     )
-    peer = SimpleNamespace(statistics=lambda: next(counted))
+    peer = SimpleNamespace(statistics=lambda: next(counted), _seconds_since_progress=math.inf)
     async with open_node(TRIO, None) as node:
         assert await Check(node, peer).result(peer, 0) == health
 

@@ -11,9 +11,9 @@ from tests.support.blocking import connected
 from tests.support.waiting import block_until, until
 from ztransport._group import rerouting
 
-NARROW = zt.Limits(subject_window_count=2)
+NARROW = zt.Limits(subject_window_count=256)
 KEYS = [b"%d" % number for number in range(8)]
-SENT = [b"%s %d" % (key, number) for number in range(4) for key in KEYS]
+SENT = [b"%s %03d" % (key, number) for number in range(100) for key in KEYS]
 
 
 def key_of(payload):

@@ -151,15 +151,20 @@ def _send_and_close(address: str, count: int) -> socket.socket:
 
 
 @every_backend
-async def test_handlers_finish_after_any_zeebe_dialer_has_closed_its_connection(backend):
+@pytest.mark.parametrize("reads_replies", [True, False])
+async def test_handlers_finish_after_any_zeebe_dialer_has_closed_its_connection(
+    backend, reads_replies
+):
     async def store(message):
-        await running().sleep(0.02)
+        await running().sleep(0.02 * (1 + SENT.index(message.payload)))
         got.append(message.payload)
 
     got = []
     async with _server(backend) as server:
         server.handle("events", store)
-        with _send_and_close(server.address, 3):
+        with _send_and_close(server.address, 3) as client:
+            if not reads_replies:  # The first reply then causes a TCP reset.
+                client.close()
             await until(lambda: len(got) == 3 and not server.peers)
         assert (sorted(got), server.statistics().unfinished) == (sorted(SENT[:3]), 0)
 
