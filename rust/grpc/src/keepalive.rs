@@ -86,7 +86,7 @@ impl Connection {
         (self.guard.backlog).map_or(due_at, |backlog| backlog.check_at.min(due_at))
     }
 
-    /// Shows a client that has asked for it that its slow request is arriving.
+    /// Schedules a report of progress while a request arrives slowly, if the client wants reports.
     pub(crate) fn report_progress(&mut self) {
         let received = self.statistics.received.wire_bytes;
         let is_receiving = self.frames.wants_reports && self.memory.windows.receiving > 0;

@@ -56,7 +56,7 @@ impl Backlog {
     }
 }
 
-/// Decides when a server reports.
+/// Decides when a server sends a report of progress.
 #[derive(Debug, Default)]
 pub(crate) struct Reporter {
     reported: u64,
@@ -80,7 +80,7 @@ impl Reporter {
         self.is_due
     }
 
-    /// Takes the frame that is due.
+    /// Returns the frame of the report that is due, at most once.
     pub(crate) fn take(&mut self) -> Option<Vec<u8>> {
         let frame = || [&REPORT_HEAD[..], &self.reported.to_be_bytes()].concat();
         std::mem::take(&mut self.is_due).then(frame)

@@ -109,11 +109,15 @@ impl Forwarded {
         if self.has_credit {
             connections.release(self.from, self.number, 1, self.bytes() as u64);
         }
-        self.leave_backlog(connections, hop);
+        self.remove_from_backlog(connections, hop);
     }
 
     /// Stops counting a message without credit against the backlog of `hop`.
-    pub(super) fn leave_backlog<O: Os>(&self, connections: &mut Connections<O>, hop: PeerKey) {
+    pub(super) fn remove_from_backlog<O: Os>(
+        &self,
+        connections: &mut Connections<O>,
+        hop: PeerKey,
+    ) {
         if !self.has_credit {
             connections.remove_from_backlog(hop, self.bytes() as u64);
         }

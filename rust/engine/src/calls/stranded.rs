@@ -25,6 +25,7 @@ pub struct Route {
     pub key: u32,
 }
 
+/// A stranded message.
 pub(super) struct Entry {
     subject: Arc<str>,
     key: u32,
@@ -90,38 +91,28 @@ impl Calls {
         }
         let (subject, hop) = (forward.subject.into(), forward.to);
         let message = Forwarded::keep(connections, forward, credit, Some(route));
-        let cause = Failure::new(
-            FailureKind::ShuttingDown,
-            "the peer accepts no more messages",
-        );
-        self.strand(
-            nodes,
-            node,
-            route.group,
-            Entry::new(subject, route, hop, message),
-            &cause,
-        );
+        let entry = Entry::new(subject, route, hop, message);
+        let text = "the peer accepts no more messages";
+        let cause = Failure::new(FailureKind::ShuttingDown, text);
+        self.strand(nodes, node, route.group, entry, &cause);
         Ok(())
     }
 
     /// Returns the keys of a group's stranded messages.
     pub(crate) fn stranded_keys(&self, group: u32) -> BTreeSet<u32> {
-        let entries = self
-            .stranded
-            .get(&group)
-            .into_iter()
-            .flat_map(|of| &of.entries);
+        let stranded = self.stranded.get(&group).into_iter();
+        let entries = stranded.flat_map(|stranded| &stranded.entries);
         entries.map(|entry| entry.key).collect()
     }
 
     /// Returns the groups of a node that have stranded messages.
     pub(crate) fn stranded_groups(&self, node: u32) -> impl Iterator<Item = u32> {
-        let own = self.stranded.iter().filter(move |(_, of)| of.node == node);
-        own.map(|(group, _)| *group)
+        let groups = self.stranded.iter();
+        groups.filter_map(move |(group, stranded)| (stranded.node == node).then_some(*group))
     }
 
     pub(super) fn stranded_bytes(&self, from: ConnectionKey) -> usize {
-        let entries = self.stranded.values().flat_map(|of| &of.entries);
+        let entries = self.stranded.values().flat_map(|group| &group.entries);
         entries.map(|entry| entry.message.bytes_from(from)).sum()
     }
 
@@ -136,32 +127,21 @@ impl Calls {
         let Some(mut stranded) = self.stranded.remove(&group) else {
             return;
         };
-        stranded.entries.retain(
-            |Entry {
-                 subject,
-                 key,
-                 hop,
-                 message,
-             }| {
-                let Some(to) = choose(*key) else { return true };
-                match self.forward_again(connections, peers, to, subject, message) {
-                    Err(Refusal::Draining | Refusal::NoPeer) => return true,
-                    Ok(()) => message.leave_backlog(connections, *hop),
-                    Err(refusal) => {
-                        message.release(connections, *hop);
-                        report_undelivered(
-                            nodes,
-                            stranded.node,
-                            to,
-                            subject,
-                            1,
-                            &refused(&refusal),
-                        );
-                    }
+        stranded.entries.retain(|entry| {
+            let (subject, message) = (&entry.subject, &entry.message);
+            let Some(to) = choose(entry.key) else {
+                return true;
+            };
+            match self.forward_again(connections, peers, to, subject, message) {
+                Err(Refusal::Draining | Refusal::NoPeer) => return true,
+                Ok(()) => message.remove_from_backlog(connections, entry.hop),
+                Err(refusal) => {
+                    message.release(connections, entry.hop);
+                    report_undelivered(nodes, stranded.node, to, subject, 1, &refused(&refusal));
                 }
-                false
-            },
-        );
+            }
+            false
+        });
         if !stranded.entries.is_empty() {
             self.stranded.insert(group, stranded);
         }

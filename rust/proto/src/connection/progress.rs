@@ -110,7 +110,7 @@ impl Connection {
         }
     }
 
-    /// Answering takes time for each stream, so a peer that asks too often is ignored.
+    /// A response takes time for each stream, so an INQUIRY that comes too soon is ignored.
     fn handle_inquiry(&mut self, events: &mut Vec<Event>) {
         let polls = self.progress.polls.get_or_insert_default();
         if Some(self.now) >= polls.next_inquiry_at {

@@ -65,7 +65,7 @@ impl InboxReader {
         self.is_bare.store(is_bare, Relaxed);
     }
 
-    /// Whether the caller has taken a message and not requested the next, or more are buffered.
+    /// Whether the caller has taken a message and not requested another, or more are waiting.
     #[getter]
     fn is_busy(&self) -> bool {
         self.has_item.load(Relaxed) || self.inbox.get().unread() > 0
