@@ -1,20 +1,24 @@
 """No timer ends a transfer whose bytes still move, and a frozen peer is noticed all the same."""
 
+import time
 from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import TrioBackend, open_node
+from tests.support.backends import CLUSTER, TrioBackend, open_node
 from tests.support.slow_link import slow_link
 from tests.support.waiting import HANG_SECONDS, until
 from ztransport._core import progress, uploads
+from ztransport.gateway import _server as gateway_server
+from ztransport.gateway import open_gateway
 
 pytestmark = pytest.mark.slow
 
 TRIO = TrioBackend()
 SUBJECT = "a.Files/Store"
+PROTOCOLS = ("zt/1", "grpc", "zeebe")
 STALL_SECONDS = 1.5
 RATE = 200_000
 PHOTO = bytes(int(2 * STALL_SECONDS * RATE))
@@ -36,7 +40,7 @@ async def side_by_side(trial, cases):
 
 @asynccontextmanager
 async def served(handler, **settings):
-    async with open_node(TRIO, protocols=("zt/1", "grpc"), drain_timeout=0, **settings) as node:
+    async with open_node(TRIO, protocols=PROTOCOLS, drain_timeout=0, **settings) as node:
         node.handle_stream(SUBJECT, handler)
         yield node
 
@@ -142,7 +146,9 @@ async def test_progress_behind_a_forwarding_node_counts_for_the_sender():
 async def test_a_handlers_stream_stalls_only_after_its_slow_download_has_arrived():
     async def send(stream):
         await stream.send(PHOTO)
-        await progress.stalled(stream, STALL_SECONDS)
+        watch = progress.Watch(stream, STALL_SECONDS)
+        while (pause := watch.pause()) > 0:
+            await trio.sleep(pause)
         await stream.send(b"%d" % link.carried)
 
     async with served(send) as node:
@@ -165,3 +171,73 @@ async def test_a_grpc_probe_waits_for_a_slow_request_and_for_a_slow_reply():
                 assert await peer.request("a.Files/Swap", request, timeout=None) == reply
 
     await side_by_side(trial, [("up", False), ("up", True), ("down", False)])
+
+
+async def test_a_zeebe_connection_stays_open_while_its_socket_drains_slowly():
+    async def trial(direction, is_frozen):
+        async def freeze():
+            await until(lambda: link.carried > rate)
+            link.freeze()
+
+        request, reply = (message, b"") if direction == "up" else (b"", message)
+        async with served(hang, limits=impatient) as node, trio.open_nursery() as tasks:
+            node.handle("swap", lambda _: reply)
+            with slow_link(node.address, **{direction: rate}) as link:
+                peer = await node.connect(link.address, protocol="zeebe")
+                if is_frozen:
+                    tasks.start_soon(freeze)
+                    with pytest.raises(zt.ConnectionLost):
+                        await peer.request("swap", request, timeout=None)
+                else:
+                    assert await peer.request("swap", request, timeout=None) == reply
+
+    # The socket becomes writable only every 64 KiB, which takes longer than each of these limits.
+    rate, message = 30_000, bytes(280_000)
+    impatient = zt.Limits(
+        write_stall_ms=2_000,
+        liveness_timeout_ms=2_000,
+        ping_interval_ms=400,
+        zeebe_heartbeat_interval_ms=400,
+    )
+    await side_by_side(trial, [("up", False), ("down", False), ("up", True)])
+
+
+async def test_a_closed_peer_delivers_its_last_message_for_as_long_as_that_moves():
+    async def trial(protocol):
+        limits = zt.Limits(retire_timeout_ms=1_500, zeebe_heartbeat_interval_ms=300)
+        async with served(hang, limits=limits) as node, node.subscribe("photos") as photos:
+            with slow_link(node.address, up=RATE) as link:
+                peer = await node.connect(link.address, protocol=protocol)
+                await peer.send("photos", PHOTO * 2)
+                await peer.aclose()
+                assert (await anext(photos)).payload == PHOTO * 2
+
+    await side_by_side(trial, [("zt/1",), ("zeebe",)])
+
+
+async def test_a_gateway_delivers_a_finished_stream_over_a_slow_link_after_its_reset(monkeypatch):
+    async def send_and_reset(stream):
+        await stream.send_many([PHOTO] * 2)
+        stream.finish()
+        await until(lambda: link.carried > RATE / 2)
+        stream.reset(zt.Rejected(1, "send no more"))
+
+    monkeypatch.setattr(gateway_server, "LINGER_SECONDS", STALL_SECONDS)
+    settings = {"cluster": CLUSTER, "node_id": "gateway", "tls": None, "drain_timeout": 0}
+    async with (
+        served(send_and_reset) as node,
+        open_gateway("127.0.0.1:0", brokers=[node.address], **settings) as gateway,
+    ):
+        with slow_link(gateway.node.address, down=RATE) as link:
+            async with (await node.connect(link.address)).open_stream(SUBJECT) as stream:
+                assert [message async for message in stream] == [PHOTO] * 2
+
+
+async def test_the_time_for_which_the_event_loop_is_blocked_does_not_stall_a_stream():
+    async with (
+        served(hang) as node,
+        (await node.connect(node.address)).open_stream(SUBJECT) as stream,
+    ):
+        watch = progress.Watch(stream, 0.1)
+        time.sleep(0.2)  # noqa: ASYNC251
+        assert watch.pause() > 0

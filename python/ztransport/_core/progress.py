@@ -30,7 +30,7 @@ class Watch:
     def restart(self) -> None:
         """Begin the timeout again."""
         self._acknowledged = self._stream.acknowledged_count
-        self._moved_at = self._polled_at = self._driver.now()
+        self._moved_at = self._polled_at = self._called_at = self._driver.now()
 
     def pause(self) -> float:
         """Return the seconds within which to call again, or 0 if the stream has stalled.
@@ -43,14 +43,15 @@ class Watch:
             self.restart()
         now = self._driver.now()
         # Bytes move in real time, which says nothing about the time of a mock clock.
-        if now - self._polled_at >= self._interval / 2 and self._driver.is_real_time():
-            self._moved_at = max(self._moved_at, now - self._stream._poll_progress())
-            self._polled_at = now
+        if self._driver.is_real_time():
+            self._poll(now)
         return max(0.0, min(self._interval, self._moved_at + self._seconds - now))
 
-
-async def stalled(stream: StreamCore, seconds: float) -> None:
-    """Return once a stream has made no progress for ``seconds``."""
-    watch = Watch(stream, seconds)
-    while (pause := watch.pause()) > 0:
-        await base.running().sleep(pause)
+    def _poll(self, now: float) -> None:
+        # A blocked event loop has not read the peer's reports, so its delay is not counted.
+        self._moved_at += max(0.0, now - self._called_at - 2 * self._interval)
+        self._called_at = now
+        # The last poll must not be skipped: a peer may report only with its keepalive pings.
+        if now >= min(self._polled_at + self._interval / 2, self._moved_at + self._seconds):
+            self._moved_at = max(self._moved_at, now - self._stream._poll_progress())
+            self._polled_at = now

@@ -17,6 +17,7 @@ from ztransport import serving
 from ztransport._broker import lane_wire, layouts, refusals, wire
 from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
+from ztransport._core import progress
 from ztransport._core.redial import Backoff
 from ztransport._public import public
 from ztransport._security import TLSConfig, for_both_sides
@@ -204,13 +205,15 @@ async def _forward_rest(source: zt.Stream, sink: zt.Stream) -> None:
 
     It gives up when ``sink`` makes no progress for `LINGER_SECONDS`.
     """
-    before = None
-    while before != (progress := (sink.sent_count, sink.acknowledged_count)):
-        before = progress
-        with trio.move_on_after(LINGER_SECONDS):
+    watch = progress.Watch(sink, LINGER_SECONDS)
+    while (pause := watch.pause()) > 0:
+        sent_count = sink.sent_count
+        with trio.move_on_after(pause):
             await source.forward(sink)
             sink.finish()
             return
+        if sink.sent_count > sent_count:
+            watch.restart()
 
 
 async def _forward(source: zt.Stream, sink: zt.Stream, tasks: trio.Nursery) -> None:

@@ -13,6 +13,7 @@ use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
 use super::filter::Filter;
+use super::progress::SendQueue;
 use super::state::{CloseReason, Gossip, Phase, ReadHalf, Shutdown, Usage, WriteHalf};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, InboundKey, PeerKey};
@@ -108,6 +109,7 @@ pub(crate) struct Connection<O: Os> {
     pub(crate) usage: Usage,
     pub(crate) bytes_received: u64,
     pub(crate) bytes_sent: u64,
+    pub(super) send_queue: SendQueue,
     /// Opaque data that the application has attached to this connection.
     pub(super) value: Value,
 }
@@ -177,6 +179,7 @@ impl<O: Os> Connection<O> {
             usage: Usage::Unknown,
             bytes_received: 0,
             bytes_sent: 0,
+            send_queue: SendQueue::EMPTY,
             value: Value::default(),
         }
     }
@@ -533,7 +536,7 @@ impl<O: Os> Connection<O> {
     pub(super) fn deadline_with(&self, codec: Option<Time>) -> Option<Time> {
         let ends = [self.phase_deadline, self.retire_at, self.expire_at];
         let delays = [self.connect_again_at, self.goaway_at, self.distrust_at];
-        let deadlines = [codec, self.stall_at()]
+        let deadlines = [codec, self.stall_at(), self.send_queue_check_at()]
             .into_iter()
             .chain(ends)
             .chain(delays);

@@ -10,6 +10,7 @@ mod filter;
 mod handshakes;
 mod hangups;
 mod input;
+mod progress;
 mod state;
 mod timeouts;
 

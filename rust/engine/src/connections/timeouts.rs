@@ -2,7 +2,6 @@
 
 use ztransport_proto::Codec;
 use ztransport_proto::error::Reason;
-use ztransport_proto::external::SendProgress;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
@@ -32,6 +31,8 @@ impl<O: Os> Connections<O> {
         if let Some(ready) = conn.overlooked(now) {
             return self.serve(ready, key, batch);
         }
+        conn.check_send_queue(now);
+        conn.extend_flush(now);
         if has_passed(conn.phase_deadline) {
             return self.phase_timed_out(key.slot as usize);
         }
@@ -125,36 +126,6 @@ impl<O: Os> Connection<O> {
             return Some(Graceful::Expired);
         }
         take(&mut self.retire_at).then_some(Graceful::Replaced)
-    }
-
-    /// Tells a codec how far its output has got, if its next timeout depends on that.
-    fn report_send_progress(&mut self, now: Time) {
-        let is_needed =
-            matches!(&self.codec, Some(Codec::External(codec)) if codec.needs_send_progress(now));
-        if let Some(progress) = is_needed.then(|| self.send_progress())
-            && let Some(Codec::External(codec)) = &mut self.codec
-        {
-            codec.note_send_progress(progress);
-        }
-    }
-
-    /// Asks the kernel how far the output has got.
-    fn send_progress(&self) -> SendProgress {
-        let under_way = self.socket.unacknowledged_bytes();
-        SendProgress {
-            accepted: self.bytes_sent + self.filter.pending_bytes() as u64,
-            delivered: self.bytes_sent.saturating_sub(under_way),
-        }
-    }
-
-    /// Returns the last time at which a stream's messages were seen to move.
-    pub(crate) fn poll_progress(&mut self, now: Time, id: u64) -> Option<Time> {
-        let progress = self.is_grpc().then(|| self.send_progress());
-        match self.codec.as_mut()? {
-            Codec::Zt(codec) => codec.poll_progress(now, id),
-            Codec::External(codec) => codec.poll_progress(now, id, progress?),
-            _ => None,
-        }
     }
 
     /// Returns the socket's readiness if a timeout may be about to blame the peer for something that

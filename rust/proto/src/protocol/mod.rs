@@ -280,12 +280,12 @@ impl Codec {
         }
     }
 
-    /// The last time at which more of our output was seen to arrive. Zeebe's protocol cannot tell.
+    /// The last time at which more of our output was seen to arrive.
     #[must_use]
     pub fn peer_progress_at(&self) -> Option<Time> {
         match self {
             Self::Zt(codec) | Self::Undecided(codec, _) => codec.peer_progress_at(),
-            Self::Zeebe(_) => None,
+            Self::Zeebe(codec) => codec.peer_progress_at(),
             Self::External(codec) => codec.peer_progress_at(),
         }
     }

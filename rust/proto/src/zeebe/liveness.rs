@@ -61,8 +61,8 @@ impl Liveness {
     }
 
     /// Restarts the liveness timeout, because the peer has accepted more of a backlog of output.
-    pub(super) fn note_progress(&mut self, now: Time) {
-        self.last_input_at = now;
+    pub(super) fn note_progress(&mut self, at: Time) {
+        self.last_input_at = self.last_input_at.max(at);
     }
 
     /// Tracks how fast an incomplete frame arrives, so that one below the minimum rate can time

@@ -108,6 +108,8 @@ pub struct Connection {
     /// The local id of the last barrier that has a reply. The dialer may be gone before it reads
     /// the reply to a one-way message with a lower id.
     confirmed_id: u64,
+    /// The last time at which a backlog in the socket was seen to move.
+    peer_progress_at: Option<Time>,
 }
 
 impl Connection {
@@ -146,6 +148,7 @@ impl Connection {
             barrier: None,
             held_barriers: Vec::new(),
             confirmed_id: 0,
+            peer_progress_at: None,
             settings,
         };
         if role == Role::Dialer {

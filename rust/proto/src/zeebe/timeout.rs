@@ -29,6 +29,19 @@ impl Connection {
         result
     }
 
+    /// Records that a part of a backlog in the socket has reached the peer since `at`. Heartbeats
+    /// wait behind that backlog, so its progress restarts the liveness timeout.
+    pub fn note_peer_progress(&mut self, at: Time) {
+        self.peer_progress_at = Some(at);
+        self.liveness.note_progress(at);
+    }
+
+    /// The last time that was passed to [`note_peer_progress`](Self::note_peer_progress).
+    #[must_use]
+    pub const fn peer_progress_at(&self) -> Option<Time> {
+        self.peer_progress_at
+    }
+
     fn fire_timers(&mut self, events: &mut Vec<Event>) {
         while let Some(token) = self.outgoing.pop_expired(self.now) {
             self.statistics.expired += 1;
