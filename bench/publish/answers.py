@@ -54,14 +54,10 @@ def main_variants(sweep: Sweep) -> list[str]:
 
 
 def _clauses(scene: Scene, variants: Sequence[str], ending: str) -> list[str]:
-    """Give each variant's added CPU time. Only the first clause has the verb and the `ending`."""
+    """Give each variant's added CPU time. Only the first clause has the `ending`."""
     clauses: list[str] = []
     for variant in variants:
         percent = cpu_costs.added_percent(scene, variant)
-        if not percent:
-            continue
-        if clauses:
-            clauses.append(f"{words.named(variant)} {percent}")
-        else:
-            clauses.append(f"{words.named(variant)} adds {percent}{ending}")
+        if percent:
+            clauses.append(f"{words.named(variant)} adds {percent}{'' if clauses else ending}")
     return clauses

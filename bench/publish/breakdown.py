@@ -34,8 +34,9 @@ def sentences(summary: Summary) -> str:
     stated, batched = scenes(summary)
     return (
         f"At {stated.rate:,.0f}/s, nginx adds {_added(stated, HOP)} of CPU time without any TLS, "
-        f"and {_added(stated, PROXIED)} with it. With {scene_names.concurrency(batched)} on one "
-        f"connection and one hop, TLS in the process adds {_added(batched, st.TLS)} to a request."
+        f"and adds {_added(stated, PROXIED)} with TLS. With {scene_names.concurrency(batched)} on "
+        f"one connection and one hop, TLS in the process adds {_added(batched, st.TLS)} to a "
+        "request."
     )
 
 

@@ -42,7 +42,7 @@ def costs(result: Result, others: Sequence[second_processor.OtherRun]) -> list[s
         answers.advice(summary, result.main),
         " ".join(remarks),
         table,
-        f"{caption} In the advice, ± is a 95 % interval.",
+        f"{caption} In the advice, ± gives the 95 % confidence interval.",
         " ".join(conditions),
     ]
 

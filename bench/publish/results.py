@@ -79,7 +79,7 @@ def _main_caption(sweep: Sweep, variants: Sequence[str], all_cells: Sequence[cel
     if sweep.stated:
         rate = f"{sweep.stated.rate:,.0f} requests a second"
         caption.append(f"Latency and CPU time are per request, at {rate}.")
-        caption.append("CPU time includes the proxies, and falls as more requests share a wake-up.")
+        caption.append("CPU time includes the proxies, and is lower at higher rates.")
     if summary_tables.memory_texts(sweep, variants):
         caption.append("Memory is the resident memory of the servers and their proxies.")
     if legend := cells.legend(all_cells, sweep.baseline):

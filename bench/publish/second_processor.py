@@ -92,14 +92,14 @@ def advice(published: Summary, others: Sequence[OtherRun]) -> str:
     summaries = [published, *(run.summary for run in others)]
     spreads = _spreads(summaries)
     best, *worse = sorted(spreads, key=lambda topic: spreads[topic])
-    text = f"On {len(summaries)} processor models, the ratios to plaintext differed"
-    if not worse:
-        return f"{text} by up to {words.percent(spreads[best])} for {best}."
-    others_text = words.listed([f"{topic} ({words.percent(spreads[topic])})" for topic in worse])
-    return (
-        f"{text} least for {best} (by up to {words.percent(spreads[best])}), and more for "
-        f"{others_text}: measure on your own machine."
+    text = (
+        f"Among {len(summaries)} processor models, a variant's ratio to plaintext differed by up "
+        f"to {words.percent(spreads[best])} for {best}."
     )
+    if not worse:
+        return text
+    figures = words.listed([f"{words.percent(spreads[topic])} for {topic}" for topic in worse])
+    return f"{text} That ratio differed by up to {figures}, so measure on your own machine."
 
 
 def _figures(summaries: Sequence[Summary]) -> Iterator[_Figure]:

@@ -113,7 +113,7 @@ def grpc(record: Path, summary: Summary) -> str:
     scene = grpc_scene(summary)
     if scene is None:
         return _marked("grpc", record, ["This record has no gRPC workload."])
-    chart = f"![CPU time of a gRPC call for each place where TLS can end]({GRPC_CHART.name})"
+    chart = f"![CPU time of a gRPC call for each place that can terminate TLS]({GRPC_CHART.name})"
     sweep = replace(sweep_of(summary, scene.workload), stated=None)
     decision = decide(summary, sweep=replace(sweep, rates=[]))
     answer = f"{answers.verdict(decision)} {comparison_sentences.of_grpc(scene)}"

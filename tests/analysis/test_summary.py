@@ -59,7 +59,7 @@ def test_each_variant_has_its_throughput_latency_and_cpu_time():
     assert row_of(text, "plaintext") == ["10,000", "1.00 ms", "1.00 ms", "100 µs"]
     assert row_of(text, "TLS in the processes")[::3] == ["8,000", "125 µs"]
     assert row_of(text, "nginx mesh")[::3] == ["3,570", "280 µs"]
-    assert "It adds 25 % ±2 to the servers' CPU time, and the mesh 180 % ±4." in text
+    assert "It adds 25 % ±2 to the servers' CPU time, and the mesh adds 180 % ±4." in text
 
 
 def test_a_figure_within_noise_is_marked_and_the_legend_bounds_it():
@@ -130,7 +130,7 @@ def test_losses_that_rule_a_variant_out_are_counted_in_any_workload():
         window["errors"] = {} if window["rate_asked"] else {"Unanswered": 7}
     text = flat(text_of(run))
     assert "(messages failed)" in text
-    assert re.search(r"Unfinished at 64 in flight for [^:]*: 42 ", text)
+    assert re.search(r"Messages were unfinished at 64 in flight for [^:]*: 42 ", text)
     assert "No request failed" not in text
 
 
@@ -147,14 +147,14 @@ def test_advice_from_disturbed_windows_is_called_rough(is_disturbed):
 def test_an_overloaded_variant_has_that_word_in_place_of_its_latency():
     text = text_of(default_run((ECHO, "open", MESH, lambda _: {"errors": {"Unsent": 50}})))
     assert row_of(text, "nginx mesh")[:2] == ["3,570", "overloaded"]
-    assert "Overloaded at 1,000/s: nginx mesh." in text
+    assert "The server was overloaded at 1,000/s: nginx mesh." in text
 
 
 def test_the_advice_for_other_workloads_names_the_dearest_one():
     changes = ((LARGE, "closed", variant, slower(2)) for variant in ("tls", MESH))
     assert (
-        "Both also win with 3 brokers, and with 64 KiB messages. But at that size, TLS in the "
-        "processes loses 60 % of plaintext's throughput, and the mesh 82 %."
+        "Both choices also win with 3 brokers and with 64 KiB messages. At 64 KiB, TLS in the "
+        "processes loses 60 % of plaintext's throughput, and the mesh loses 82 %."
     ) in flat(text_of(default_run(*changes)))
 
 
@@ -168,21 +168,36 @@ def test_the_advice_for_other_workloads_names_the_dearest_one():
 )
 def test_the_advice_says_where_another_variant_wins(loads, variant, upset):
     text = flat(text_of(default_run(*((LARGE, load, variant, slower(3)) for load in loads))))
-    assert f"Both also win with 3 brokers. With 64 KiB messages, {upset}" in text
+    assert f"Both choices also win with 3 brokers. With 64 KiB messages, {upset}" in text
 
 
 def test_the_advice_claims_no_win_that_noise_leaves_open():
     changes = ((REPLICATED, load, GATEWAY, scattered(1, 2.4)) for load in ("open", "closed"))
     text = flat(text_of(default_run(*changes)))
-    assert "Both also win with 64 KiB messages. With 3 brokers, no variant clearly wins." in text
+    assert (
+        "Both choices also win with 64 KiB messages. With 3 brokers, no variant clearly wins."
+        in text
+    )
 
 
 @pytest.mark.parametrize(
     ("place", "facts", "warning"),
     [
-        ((LARGE, "closed", "tls"), {"errors": {"ConnectionLost": 3}}, "Failed at 64 in flight for"),
-        ((LARGE, "open", NGINX), {"errors": {"Unsent": 3}}, "Unfinished at 400/s for 64 KiB: 18"),
-        ((ECHO, "closed", "tls"), {"rejected": 100}, "Rejected at 64 in flight: 600 (6.2 %) with"),
+        (
+            (LARGE, "closed", "tls"),
+            {"errors": {"ConnectionLost": 3}},
+            "Messages failed at 64 in flight for",
+        ),
+        (
+            (LARGE, "open", NGINX),
+            {"errors": {"Unsent": 3}},
+            "Messages were unfinished at 400/s for 64 KiB: 18",
+        ),
+        (
+            (ECHO, "closed", "tls"),
+            {"rejected": 100},
+            "Messages were rejected at 64 in flight: 600 (6.2 %) with",
+        ),
         (
             (REPLICATED, "open", MESH),
             {"server_busy_share": 0.99},

@@ -53,7 +53,9 @@ def test_at_high_priority_the_p99_is_one_figure_that_is_compared():
         "400 µs ~",
     ]
     assert "p90" not in table["plaintext"]
-    assert "TLS in the processes adds 20 % ±1 to the p99, and the mesh 150 % ±1." in text_of(run)
+    assert "TLS in the processes adds 20 % ±1 to the p99, and the mesh adds 150 % ±1." in text_of(
+        run
+    )
 
 
 @pytest.mark.parametrize("is_high", [False, True])
@@ -65,7 +67,7 @@ def test_every_report_says_if_the_priority_was_high(is_high):
 
 def test_at_normal_priority_the_p90_is_compared_and_the_p99_is_not_shown():
     text = text_of(run_at(is_high=False))
-    assert "TLS in the processes adds 20 % ±1 to the p90, and the mesh 150 % ±1." in text
+    assert "TLS in the processes adds 20 % ±1 to the p90, and the mesh adds 150 % ±1." in text
     assert "p99" not in text
 
 

@@ -320,7 +320,7 @@ def test_the_cancellation_of_a_slow_teardown_is_no_failure():
 def test_a_call_that_never_returns_is_a_failed_message_and_no_exception():
     code, text = checked("loses")
     assert (code, "Check failed: messages failed" in text) == (1, True), text
-    assert "Lost messages, whose calls never returned" in text
+    assert "Messages were lost, so their calls never returned" in text
     assert "exception" not in text
 
 

@@ -133,7 +133,7 @@ def test_each_grpc_status_is_counted_by_code_as_a_failure_or_a_rejection():
     words = "--variant tls --blocks 1 --seconds 0.4 --in-flight 8 --rate 500 --rate 600 --csv a.csv"
     done = command("--servicer", "mine:statuses", "--method", METHOD, *words.split())
     assert done.returncode == 0, done.stderr
-    assert re.search(r"Statuses other than OK:.*NOT_FOUND\s[\d,]+\s\(\d", done.stdout, re.DOTALL)
+    assert re.search(r"Calls ended with.*NOT_FOUND\s[\d,]+\s\(\d", done.stdout, re.DOTALL)
     # Each of the three loads has a line for its failures, and one for its rejections.
     assert len(done.stdout.splitlines()) <= 30 + 3 * 2
     for one in rows(ztransport_bench.load(ztransport_bench.latest())):

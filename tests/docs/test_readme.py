@@ -90,7 +90,7 @@ def test_the_advice_on_other_machines_follows_their_ratios(factor, spread):
     dearer = summary_of(CPU_US | {"tls": factor * CPU_US["tls"]})
     others = [second_processor.OtherRun(Path("other"), run) for run in (summary_of(), dearer)]
     text = second_processor.advice(summary_of(), others)
-    assert text.startswith("On 3 processor models")
+    assert text.startswith("Among 3 processor models")
     assert re.search(rf"CPU time with small messages \((by up to )?{spread}\)", text)
 
 
@@ -107,7 +107,7 @@ def test_a_result_from_arm_joins_those_of_the_other_processors(tmp_path, monkeyp
         page.write_text(TEXTS[page], encoding="utf-8")
     update_docs.main([str(arm)])
     assert f"- **B**, `{arm}`, is one " in update_docs.PAGE.read_text(encoding="utf-8")
-    assert "On 3 processor models" in update_docs.README.read_text(encoding="utf-8")
+    assert "Among 3 processor models" in update_docs.README.read_text(encoding="utf-8")
 
 
 def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_show(

@@ -66,9 +66,9 @@ def of_servicer(error: BaseException, *, has_peers: bool = False) -> str:
     """Describe the error of a servicer's start-up or of its task, with the usual remedy."""
     variables = "BENCH_VARIANT and BENCH_BROKER" if has_peers else "BENCH_VARIANT"
     remedy = (
-        "If it fails only here: a run starts it for a trial, and several times for each variant, "
-        f"even with one block. So put {variables} in the names of its files, and expect those of "
-        "an earlier start."
+        "If it fails only here: a run starts it once as a test, and several times for each "
+        f"variant, even with one block. So put {variables} in the names of its files, and expect "
+        "those of an earlier start."
     )
     if has_peers and isinstance(error, ztransport.Error):
         remedy = (

@@ -285,7 +285,7 @@ class Session:
             return
         name = work.handler.name
         seconds = work.handler.start_s
-        self._tell(f"waiting for the start-up of {name}, which took {seconds:.0f} s in the trial")
+        self._tell(f"waiting for the start-up of {name}, which took {seconds:.0f} s at first")
         if not work.method:
             return
 

@@ -172,7 +172,11 @@ def mebibytes(byte_count: int | None) -> str:
 def legend(cells: Iterable[Cell], baseline: str) -> str:
     """Explain the mark and the intervals; empty if no cell has either."""
     cells = list(cells)
-    interval = "The p99 is a 95 % interval." if any(cell.interval for cell in cells) else ""
+    interval = (
+        "The p99 is shown as its 95 % confidence interval."
+        if any(cell.interval for cell in cells)
+        else ""
+    )
     return f"{_describe_mark(cells, baseline)} {interval}".strip()
 
 
@@ -185,7 +189,7 @@ def _describe_mark(cells: Iterable[Cell], baseline: str) -> str:
     worst = max(marked, key=lambda cell: cell.hidden_cost or 0)
     cost = worst.hidden_cost or 0
     if math.isinf(cost):
-        return f"{MARK} cannot be told from {name} with so few blocks."
+        return f"{MARK} marks a figure that so few blocks cannot tell from {name}."
     if cost <= _LARGE_COST:
         return f"{MARK} is within noise of {name}."
     doubt = f"{_METRIC_NAMES[worst.metric]} may be up to {math.ceil(100 * cost):,} % worse"

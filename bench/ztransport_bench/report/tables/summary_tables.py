@@ -132,7 +132,7 @@ def _client_cpu_remark(sweep: Sweep, variants: Sequence[str]) -> list[str]:
             parts.append(f"{words.duration(cpu_us)} with {row_name(sweep, variant)}")
     if not parts:
         return []
-    return [f"The load generator is your client, whose CPU time is apart: {words.listed(parts)}."]
+    return [f"The load generator is your client, which itself needs {words.listed(parts)}."]
 
 
 def columns_of(sweep: Sweep, closed: Sequence[Scene]) -> list[Column]:

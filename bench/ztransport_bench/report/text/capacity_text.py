@@ -92,13 +92,14 @@ def planning(judged: Judged, variant: str) -> Iterator[str]:
     if trials.sustained_rate:
         yield f"Plan with {trials.sustained_rate:,.0f} {sweep.noun} a second for {name}."
     elif trials.rejection:
-        yield f"No rate to plan with for {name}: it {words.reason(trials.rejection)}."
+        yield f"No rate to plan with was found for {name}: it {words.reason(trials.rejection)}."
     elif trials.refutation:
         lower = remedies.rate(trials.sustained[0].rate / 2, is_ladder=bool(sweep._steps))
         yield f"No rate is shown to pass{within(sweep)} for {name}."
-        yield f"No rate to plan with: sustained load failed. Look for pauses, or try {lower}."
+        yield "No rate to plan with was found, because sustained load failed."
+        yield f"Look for pauses, or try {lower}."
     elif judged.capacity[variant].rate:
-        yield f"No rate to plan with for {name}: no sustained load has passed."
+        yield f"No rate to plan with was found for {name}: no sustained load has passed."
         yield "Short windows can hide a pause."
     else:
         yield f"No rate is shown to pass{within(sweep)} for {name}."

@@ -256,7 +256,7 @@ def lost_call_notes(summary: Summary) -> Iterator[str]:
     """Count the calls of the user's client that never returned, with those outside the windows."""
     if lost := crash_log.lost_calls(summary.manifest):
         counts = [f"{calls:,} with {words.way(variant)}" for variant, calls in lost.items()]
-        yield f"Lost messages, whose calls never returned: {words.listed(counts)}."
+        yield f"Messages were lost, so their calls never returned: {words.listed(counts)}."
 
 
 def _unanswered_notes(summary: Summary) -> Iterator[str]:
@@ -319,9 +319,9 @@ def _machine_notes(manifest: Record) -> Iterator[str]:
         yield "This is a debug build, several times slower than a release: run make build."
     has_cpu_time = not scenario.targets or scenario.has_pids or scenario.client
     if has_cpu_time and any(map(processors.hides_interrupt_time, environments)):
-        yield "CPU time leaves out interrupts on this kernel: on loopback, about 30 % of it."
+        yield "CPU time leaves out interrupts on this kernel; on loopback they are about 30 %."
     if scenario.emulated_rtt_s:
-        yield "The delay is emulated: no loss, bandwidth limit, TCP handshake or slow start."
+        yield "The emulated delay has no loss, bandwidth limit, TCP handshake or slow start."
     if any(map(_lacks_aes, environments)) and "AES" in _cipher_suite(manifest):
         yield "The processor has no AES instructions: try --cipher chacha20."
 
@@ -348,7 +348,7 @@ def _proxy_notes(manifest: Record) -> Iterator[str]:
         yield "The built-in relay is a lower bound: install nginx, as bench doctor describes."
     repacks = [name for name, program in programs.items() if "repack" in program.get("version", "")]
     if repacks:
-        yield f"Third-party builds from PyPI: {', '.join(repacks)}."
+        yield f"These proxies are third-party builds from PyPI: {', '.join(repacks)}."
 
 
 def _cut_notes(manifest: Record) -> Iterator[str]:

@@ -37,7 +37,7 @@ def sentences(
         if not is_brief:
             text += " to the servers' CPU time"
         if rival and (rivals := added_percent(scene, rival)):
-            text += f", and {short_name(sweep, rival)} {rivals}"
+            text += f", and {short_name(sweep, rival)} adds {rivals}"
         return [_under_load(evidence, scene, text), *_savings_that_bounds_hide(evidence, chosen)]
     return []
 

@@ -64,11 +64,11 @@ def sentences(summary: Summary, judged: Judged) -> list[str]:
 
     texts = []
     if won_phrases:
-        subject = "Both also win" if len(chosen) > 1 else "That also wins"
-        texts.append(f"{subject} {', and '.join(won_phrases)}.")
+        subject = "Both choices also win" if len(chosen) > 1 else "That choice also wins"
+        texts.append(f"{subject} {words.listed(won_phrases)}.")
     texts += doubts
     if advised:
-        # If the text so far ends with large messages, the next sentence can say "at that size".
+        # If the text so far ends with large messages, the next sentence names them briefly.
         follows_large = not doubts and PHRASES[CLUSTER_LARGE] in won_phrases
         texts += _dearest(summary, sweep, advised[0], follows_large=follows_large)
     return texts
@@ -137,12 +137,12 @@ def _dearest(summary: Summary, sweep: Sweep, chosen: str, *, follows_large: bool
         return
     opening = words.capitalised(PHRASES[scene.workload])
     if follows_large and scene.workload == CLUSTER_LARGE:
-        opening = "But at that size"
+        opening = "At 64 KiB"
     name = cpu_costs.name(sweep, chosen)
     text = f"{opening}, {name} loses {words.percent(loss)} of plaintext's throughput"
     rival = cpu_costs.rival_of(sweep, chosen)
     if rival and (rivals_loss := _throughput_loss(scene, rival)):
-        text += f", and {cpu_costs.short_name(sweep, rival)} {words.percent(rivals_loss)}"
+        text += f", and {cpu_costs.short_name(sweep, rival)} loses {words.percent(rivals_loss)}"
     yield f"{text}."
 
 

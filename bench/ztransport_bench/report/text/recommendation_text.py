@@ -212,7 +212,7 @@ def private_verdict(judged: Judged) -> str:
         return ""
     advice = f"use {' or '.join(map(words.named, variants))}"
     if variants == (GATEWAY_TLS,):
-        advice = "end TLS in the gateway"
+        advice = "terminate TLS in the gateway"
     evidence = judged.evidence
     return _sentence(evidence.sweep, advice, variants, evidence.first_hop, IF_PRIVATE)
 
@@ -299,9 +299,9 @@ def ruled_out(judged: Judged) -> Iterator[str]:
     evidence = judged.evidence
     inconclusive = {**judged.inconclusive, **evidence.advisory_inconclusive}
     if names := _with_reasons(evidence, inconclusive):
-        yield f"Inconclusive for {names}."
+        yield f"The run is inconclusive for {names}."
     if names := _with_reasons(evidence, {**judged.ruled_out, **evidence.advisory_ruled_out}):
-        yield f"Ruled out: {names}."
+        yield f"The run rules out {names}."
 
 
 def _with_reasons(evidence: Evidence, reasons: Mapping[str, terms.Reason]) -> str:

@@ -234,7 +234,7 @@ def _tail_remark(sizes: Sweeps) -> str:
         added, size_text = figures[0]
         text = f"{cpu_costs.name(sweep, variant)} adds {added} to the {metric} at {size_text}"
         if len(figures) > 1:
-            text += ", and {} at {}".format(*figures[-1])
+            text += ", and adds {} at {}".format(*figures[-1])
         sentences.insert(0, f"{words.capitalised(text)}.")
     return " ".join(sentences)
 
@@ -249,5 +249,6 @@ def _sustained_p99s(sizes: Sweeps) -> str:
                 figures_by_variant[costs.variant].append(f"{p99} at {size_name(size)}")
     sentences = []
     for variant, figures in figures_by_variant.items():
-        sentences.append(f"Sustained p99 with {words.way(variant)}: {words.listed(figures)}.")
+        name = words.way(variant)
+        sentences.append(f"The sustained p99 with {name} was {words.listed(figures)}.")
     return " ".join(sentences)

@@ -18,9 +18,15 @@ _NOTABLE_SHARE = 0.01
 """Below this share, the count says more than a rounded percentage."""
 _BY_CONCURRENCY = "Throughput is limited by concurrency, not CPU time,"
 _STATE_TITLES = {
-    terms.OVERLOADED: "Overloaded",
-    terms.SATURATED: "Saturated (a full core)",
-    terms.NOT_MEASURED: "Not measured",
+    terms.OVERLOADED: "The server was overloaded",
+    terms.SATURATED: "The server's core was saturated",
+    terms.NOT_MEASURED: "A variant was not measured",
+}
+_GENERATOR_TITLE = "The load generator was saturated"
+_LOSS_TITLES = {
+    "failed": "Messages failed",
+    "unfinished": "Messages were unfinished",
+    "rejected": "Messages were rejected",
 }
 
 
@@ -43,11 +49,11 @@ def troubles(summary: Summary, watched: Sequence[Scene]) -> list[str]:
 def losses(summary: Summary, watched: Sequence[Scene]) -> list[str]:
     """Count the failed messages of all results, and what else the `watched` ones lost."""
     counts = []
-    for outcome in ("failed", "unfinished", "rejected"):
+    for outcome, title in _LOSS_TITLES.items():
         # A search overloads on purpose, so only a failure matters at every load.
         for scene in _all_scenes(summary) if outcome == "failed" else watched:
             if text := _lost_by_variant(scene, outcome):
-                counts.append((outcome.capitalize(), scene, text))
+                counts.append((title, scene, text))
     return [*_merged_sentences(summary, counts), *_statuses(watched)]
 
 
@@ -71,7 +77,7 @@ def _limit(scene: Scene, costs: Costs) -> str:
     """Name what keeps a figure from being the server's own; empty if nothing does."""
     if scene.rate:
         state = words.state(costs)
-        return _STATE_TITLES.get(state, state.capitalize())
+        return _STATE_TITLES.get(state, _GENERATOR_TITLE) if state else ""
     limited_by = costs.limited_by or ""
     if metrics.GENERATOR in limited_by and metrics.SERVER in limited_by:
         return "Throughput is limited by the load generator and the server"
@@ -112,7 +118,7 @@ def _statuses(scenes: Sequence[Scene]) -> Iterator[str]:
             counts.update(costs.statuses)
             offered += costs.offered
     if counts:
-        yield f"Statuses other than OK: {words.statuses(dict(counts.most_common()), offered)}."
+        yield f"Calls ended with {words.statuses(dict(counts.most_common()), offered)}."
 
 
 def _merged_sentences(summary: Summary, facts: Sequence[tuple[str, Scene, str]]) -> Iterator[str]:

@@ -106,4 +106,4 @@ def tail_notes(sweep: Sweep) -> Iterator[str]:
             p99 = words.duration(costs.unbroken.p99_us)
             figures.append(f"{p99} with {words.way(costs.variant)}")
     if figures:
-        yield f"These short windows can hide pauses. Sustained p99: {'; '.join(figures)}."
+        yield f"These short windows can hide pauses. The sustained p99 was {words.listed(figures)}."

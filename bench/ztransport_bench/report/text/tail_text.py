@@ -40,7 +40,7 @@ def added_clause(sweep: Sweep) -> str:
     clause = f"{cpu_costs.name(sweep, variant)} adds {added} to the {metric}"
     rival = cpu_costs.rival_of(sweep, variant)
     if rival and (rivals := cpu_costs.added_percent(scene, rival, metric)):
-        clause += f", and {cpu_costs.short_name(sweep, rival)} {rivals}"
+        clause += f", and {cpu_costs.short_name(sweep, rival)} adds {rivals}"
     return clause
 
 
