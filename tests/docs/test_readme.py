@@ -91,7 +91,7 @@ def test_the_advice_on_other_machines_follows_their_ratios(factor, spread):
     others = [second_processor.OtherRun(Path("other"), run) for run in (summary_of(), dearer)]
     text = second_processor.advice(summary_of(), others)
     assert text.startswith("Among 3 processor models")
-    assert re.search(rf"CPU time with small messages \((by up to )?{spread}\)", text)
+    assert f"{spread} for CPU time with small messages" in text
 
 
 @pytest.mark.slow
@@ -201,7 +201,9 @@ def test_a_comparison_with_too_few_rounds_for_an_interval_is_not_published(tmp_p
 
 def test_every_stored_record_is_cited_by_a_page():
     kept = ROOT / "bench/records"
-    stored = [*kept.glob("*.json"), *(one.parent for one in kept.rglob("manifest.json"))]
+    runs = [manifest.parent for manifest in kept.rglob("manifest.json")]
+    # A run in the folder of another run is a part of that record.
+    stored = [*kept.glob("*.json"), *(run for run in runs if run.parent not in runs)]
     others = re.findall(r"(?m)^- \*\*[B-Z]\*\*, `(\S+)`", TEXTS[update_docs.PAGE])
     assert sorted(str(one.relative_to(ROOT)) for one in stored) == sorted([*RECORDS, *others])
 
