@@ -13,7 +13,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 BUILT = ROOT / "target" / "grpc-clients"
-FOLDERS = (ROOT / "tests/interop", ROOT / "tests/bench")
+FOLDERS = [ROOT / "tests" / name for name in ("interop", "bench/end_to_end", "bench/comparisons")]
 FIXTURES = {"shared_idp", "slapd"}
 
 _running: list[pytest.Item] = []

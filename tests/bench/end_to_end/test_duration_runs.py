@@ -1,4 +1,4 @@
-"""`--duration` and `--check` with real servers. tests/analysis has the timing, in virtual time."""
+"""`--duration` and `--check` with real servers. tests/bench/run has the timing, in virtual time."""
 
 import pytest
 

@@ -23,7 +23,7 @@ from ztransport_bench import proxies
 from ztransport_bench.host import environment, interface, machine, tls_settings
 from ztransport_bench.record import open_run
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 KEPT = ROOT / "tests/compat/record-0.1.0.dev0"
 
 

@@ -19,7 +19,7 @@ from ztransport_bench.report.budget import advice as advice_for
 from ztransport_bench.report.charts import lead_chart
 from ztransport_bench.stats.sweep import main_sweep
 
-NOTEBOOK = Path(__file__).parents[2] / "notebooks" / "tls_or_proxy.ipynb"
+NOTEBOOK = Path(__file__).parents[3] / "notebooks" / "tls_or_proxy.ipynb"
 
 
 def tables_of(advice):

@@ -19,7 +19,7 @@ import pytest
 
 from ztransport_bench import proxies
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 OURS, THEIRS = "ztransport_bench.pytest_plugin", "pytest_benchmark.plugin"
 KNOWN = "known_run"
 WORKS = 10

@@ -22,6 +22,8 @@ from ztransport_bench.stats import statistics
 from ztransport_bench.stats.intervals import Estimate
 from ztransport_bench.stats.sweep import main_sweep
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("plain", "tls", "proxy-tls:nginx", "proxy-sidecars:nginx")
 STATED, LARGE = ("cluster-echo", 2_000), ("cluster-64k", 400)
 CPU_US = {

@@ -27,6 +27,8 @@ from ztransport_bench.stats import coverage, statistics
 from ztransport_bench.stats.sweep import main_sweep
 from ztransport_bench.verdict.decision import decide
 
+pytestmark = pytest.mark.slow
+
 
 def next_sustained_rate(summary):
     return next(iter(decide(summary).evidence.to_sustain), None)

@@ -11,6 +11,8 @@ from ztransport_bench.run import capacity_search
 from ztransport_bench.stats import staircase_steps
 from ztransport_bench.stats.intervals import Round
 
+pytestmark = pytest.mark.slow
+
 BUDGET_S, WINDOW_S, RUNS = 0.01, 0.25, 150
 PEAKS = {"plain": 12_000, "tls": 8_000, "proxy": 3_000}
 BLOCK_NOISE, ROUND_NOISE, WINDOW_NOISE = 0.15, 0.1, 0.12
