@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import queue
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -21,12 +22,16 @@ from typing import Any
 import nats
 import uvloop
 
-from comparisons.contenders import awaiting
+from comparisons.contenders import awaiting, blocking
 from comparisons.contenders.frames import Tally
 from comparisons.contenders.protocol import (
     BEHIND_LEAF,
+    BLOCKING_PUBLISH,
+    BLOCKING_PUBSUB,
     CONFIRMED,
     EVERY_WORK,
+    PARTITIONED,
+    PARTITIONS,
     PUBLISHING,
     WITH_PUBSUB,
     Config,
@@ -34,7 +39,7 @@ from comparisons.contenders.protocol import (
     free_port,
     measure_sends,
 )
-from comparisons.contenders.publishing import BURST, Job, measure_publishing
+from comparisons.contenders.publishing import BURST, Job, Publish, in_turn, measure_publishing
 
 UNCONFIRMED_BYTES_MAX = 8 << 20
 UNCONFIRMED_MESSAGES_MAX = 8_192
@@ -49,6 +54,9 @@ STORED_MESSAGES_MAX = 131_072
 
 MESSAGES_PER_ACKNOWLEDGEMENT = 256
 """A JetStream subscriber acknowledges this many messages at once, which is its cheapest way."""
+
+TOPIC = "topic"
+"""The subject of published messages. Each message carries it, so a long one would cost more."""
 
 DOMAIN = "hub"
 """The name by which the clients of a leaf node reach JetStream on another server."""
@@ -93,7 +101,7 @@ def _settings(config: Config) -> list[dict[str, object]]:
 
 def drive(config: Config) -> Sample:
     """Run the client for the workload in `config`, and return its last measurement."""
-    return uvloop.run(_drive(config))
+    return uvloop.run(_drive_blocking(config) if config.work in BLOCKING_PUBSUB else _drive(config))
 
 
 async def _connect(config: Config) -> Any:
@@ -118,7 +126,12 @@ async def _serve(config: Config, ready: Callable[[int], None]) -> None:
     async def each(message: Any) -> None:
         tally.take(message.data)
 
-    for handler in (echo, count, each):
+    async def fill(message: Any) -> None:
+        for _ in range(BURST):
+            await client.publish(TOPIC, bytes(EVERY_WORK[config.work].payload_bytes))
+        await message.respond(b"")
+
+    for handler in (echo, count, each, fill):
         await client.subscribe(handler.__name__, cb=handler)
     await client.flush()
     if config.work in BEHIND_LEAF:
@@ -166,35 +179,69 @@ async def _together(jobs: list[Job]) -> None:
 
 async def _drive_publishing(config: Config) -> Sample:
     """Publish through core NATS, or with confirmations through JetStream in memory."""
-    # Each message carries its subject, so a long one would cost the server more.
-    subject, subscriber = "topic", _Subscriber()
+    subscriber = _Subscriber()
+    publish: Publish
     async with await _connect(config) as outgoing, await _connect(config) as incoming:
         if config.work in (CONFIRMED, *WITH_PUBSUB, *BEHIND_LEAF):
             options = {
                 "timeout": TIMEOUT_S,
                 "domain": DOMAIN if config.work in BEHIND_LEAF else None,
             }
-            await _subscribe_to_stream(incoming.jetstream(**options), subject, subscriber)
-            publish = partial(outgoing.jetstream(**options).publish, subject)
+            subject = f"{TOPIC}.*" if config.work == PARTITIONED else TOPIC
+            await _add_stream(jetstream := incoming.jetstream(**options), subject)
+            await _subscribe_to_stream(jetstream, subject, subscriber.take_and_acknowledge)
+            publish = partial(confirmed := outgoing.jetstream(**options).publish, TOPIC)
+            if config.work == PARTITIONED:
+                publish = in_turn([partial(confirmed, f"{TOPIC}.{n}") for n in range(PARTITIONS)])
         else:
-            await incoming.subscribe(subject, cb=subscriber.take)
-            publish = partial(outgoing.publish, subject)
+            await incoming.subscribe(TOPIC, cb=subscriber.take)
+            publish = partial(outgoing.publish, TOPIC)
         await incoming.flush()
         return await measure_publishing(config, publish, subscriber.receive, _together)
 
 
-async def _subscribe_to_stream(jetstream: Any, subject: str, subscriber: _Subscriber) -> None:
+async def _drive_blocking(config: Config) -> Sample:
+    """Use JetStream from another thread than the event loop's: nats-py has no blocking API."""
+
+    def run(call: Coroutine[Any, Any, object]) -> None:
+        asyncio.run_coroutine_threadsafe(call, loop).result()
+
+    def publish() -> None:
+        run(jetstream.publish(TOPIC, payload))
+
+    def read_burst() -> None:
+        run(client.request("fill", timeout=TIMEOUT_S))
+        for _ in range(BURST):
+            inbox.get()
+
+    async def take(message: Any) -> None:
+        inbox.put(message.data)
+        await subscriber.take_and_acknowledge(message)
+
+    loop, inbox, subscriber = asyncio.get_running_loop(), queue.SimpleQueue[bytes](), _Subscriber()
+    payload = bytes(EVERY_WORK[config.work].payload_bytes)
+    async with await _connect(config) as client:
+        await _add_stream(jetstream := client.jetstream(timeout=TIMEOUT_S), TOPIC)
+        if config.work == BLOCKING_PUBLISH:
+            return await asyncio.to_thread(blocking.measure_calls, config, publish)
+        await _subscribe_to_stream(jetstream, TOPIC, take)
+        return await asyncio.to_thread(blocking.measure_calls, config, read_burst, BURST)
+
+
+async def _add_stream(jetstream: Any, subject: str) -> None:
     await jetstream.add_stream(
-        name=subject,
+        name=TOPIC,
         subjects=[subject],
         storage=nats.js.api.StorageType.MEMORY,
         max_msgs=STORED_MESSAGES_MAX,
     )
+
+
+async def _subscribe_to_stream(jetstream: Any, subject: str, take: Callable[[Any], object]) -> None:
     # The long wait keeps JetStream from redelivering while other systems are measured.
     consumer = nats.js.api.ConsumerConfig(
         ack_policy=nats.js.api.AckPolicy.ALL, max_ack_pending=2 * BURST, ack_wait=600
     )
-    take = subscriber.take_and_acknowledge
     await jetstream.subscribe(subject, cb=take, manual_ack=True, config=consumer)
 
 

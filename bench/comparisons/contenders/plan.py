@@ -40,7 +40,8 @@ class Entry:
 FRAMED = frozenset(works.WORKS)
 COMMON = frozenset({works.PING, works.CALLS, works.EACH, works.BULK_64K, works.BULK_1M})
 ON_PROTOCOL = FRAMED | COMMON | {works.ITERATED, *works.WAITING, *works.WAKING}
-AWAITED = frozenset(works.ALL_WORKS) - {*works.BEHIND_LEAF, *works.WITH_REPLICAS, *works.DATAGRAMS}
+BLOCKING_ONLY = frozenset({*works.WITH_REPLICAS, *works.BLOCKING_PUBSUB})
+AWAITED = frozenset(works.ALL_WORKS) - {*works.BEHIND_LEAF, *BLOCKING_ONLY, *works.DATAGRAMS}
 TRIO_ONLY = frozenset({works.FANOUT, works.KEEPALIVE, *works.PUBLISHING})
 TRIO = "zt-trio"
 UVLOOP = "zt-uvloop"
@@ -62,7 +63,7 @@ OURS = {
     UVLOOP: Entry("**ztransport** on uvloop", AWAITED - TRIO_ONLY),
     "zt-asyncio": Entry("**ztransport** on asyncio", AWAITED - TRIO_ONLY),
     TRIO: Entry("**ztransport** on Trio", AWAITED),
-    SYNC: Entry("**ztransport.sync**", COMMON - {works.CALLS} | {*works.WITH_REPLICAS}),
+    SYNC: Entry("**ztransport.sync**", COMMON - {works.CALLS} | BLOCKING_ONLY),
     CODEC: Entry("**ztransport.gossip**", frozenset(works.DATAGRAMS)),
 }
 PEERS = {
@@ -70,7 +71,7 @@ PEERS = {
     PICOWS: Entry("picows", COMMON | {works.SPREAD, works.WAKE}, "picows"),
     ZMQ: Entry("pyzmq, blocking", COMMON | {works.FANOUT, *works.WITH_REPLICAS}, "pyzmq"),
     "zenoh": Entry("zenoh", COMMON, "eclipse-zenoh"),
-    NATS: Entry("nats-py", COMMON | {*works.PUBLISHING}, "nats-py", "nats-server"),
+    NATS: Entry("nats-py", COMMON | {*works.WITH_BROKER}, "nats-py", "nats-server"),
     "grpc": Entry("grpc.aio", COMMON, "grpcio"),
 }
 BASELINES = {
@@ -108,7 +109,7 @@ DEFAULT_WORKS = (
     *works.WITH_DATABASE,
     *works.WAKING,
     works.FANOUT,
-    *works.PUBLISHING,
+    *works.WITH_BROKER,
     *works.WITH_REPLICAS,
     *works.DATAGRAMS,
     works.SPREAD,
@@ -151,10 +152,10 @@ def earlier(cell: Cell, checkout: int) -> Cell:
 
 def predates(checkout: Path, work: str) -> bool:
     """Whether a `--before` checkout is too old for a workload."""
-    return (
-        work in works.WITH_PUBSUB
-        and not (checkout / "python/ztransport/pubsub/_client.py").exists()
-    )
+    package = checkout / "python/ztransport/pubsub"
+    if work in works.BLOCKING_PUBSUB:
+        return not (package / "sync.py").exists()
+    return work in works.WITH_PUBSUB and not (package / "_client.py").exists()
 
 
 def is_usual(cell: Cell) -> bool:

@@ -16,9 +16,9 @@ import psutil
 from comparisons.contenders.protocol import (
     EVERY_WORK,
     PING,
-    PUBLISHING,
     THROUGH_GATEWAY,
     WAKING,
+    WITH_BROKER,
     WITH_DATABASE,
     WITH_REPLICAS,
     Config,
@@ -184,7 +184,7 @@ class Stage:
         config = self.secured if cell.security == TLS else Config()
         config = replace(config, idle=PLACEMENTS[cell.placement], protocol=cell.protocol)
         cores = {self.server_core}
-        if cell.work not in PUBLISHING:
+        if cell.work not in WITH_BROKER:
             cores.add(self.client_core)
         return replace(config, cores=sorted(cores), folder=str(self.folder))
 
@@ -211,7 +211,7 @@ class Stage:
         # the others to poll. At the low rate of `WAKING`, the timers that other workloads leave
         # behind would distort the CPU time. A broker serves only one workload, because the garbage
         # collector of nats-server would scan the messages that JetStream has kept of another.
-        if cell.work in PUBLISHING:
+        if cell.work in WITH_BROKER:
             work = cell.work
         elif cell.work in WITH_DATABASE:
             work = WITH_DATABASE[0]

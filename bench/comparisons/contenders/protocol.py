@@ -67,7 +67,8 @@ CONFIRMED_SPACED = "pubsub-spaced"
 GATEWAY = "pubsub-gateway"
 GATEWAY_SPACED = "pubsub-gateway-spaced"
 THROUGH_GATEWAY = (GATEWAY, GATEWAY_SPACED)
-WITH_PUBSUB = (CONFIRMED_SPACED, *THROUGH_GATEWAY)
+PARTITIONED = "pubsub-partitions16"
+WITH_PUBSUB = (CONFIRMED_SPACED, *THROUGH_GATEWAY, PARTITIONED)
 LEAF = "pubsub-leaf"
 LEAF_SPACED = "pubsub-leaf-spaced"
 BEHIND_LEAF = (LEAF, LEAF_SPACED)
@@ -81,6 +82,10 @@ REQUEST_MANY = "sync-request-many"
 VIEW = "sync-view"
 GROUP_REQUEST = "sync-group-request"
 WITH_REPLICAS = (GROUP_SEND, SEND_MANY, REQUEST_ALL, REQUEST_MANY, VIEW, GROUP_REQUEST)
+BLOCKING_PUBLISH = "sync-publish"
+BLOCKING_SUBSCRIBE = "sync-subscribe"
+BLOCKING_PUBSUB = (BLOCKING_PUBLISH, BLOCKING_SUBSCRIBE)
+WITH_BROKER = (*PUBLISHING, *BLOCKING_PUBSUB)
 PING_OUT = "codec-ping-out"
 PING_IN = "codec-ping-in"
 FULL_OUT = "codec-full-out"
@@ -89,6 +94,7 @@ FULL_READ = "codec-full-read"
 DATAGRAMS = (PING_OUT, PING_IN, FULL_OUT, FULL_IN, FULL_READ)
 
 SUBSCRIBERS = 500
+PARTITIONS = 16
 REPLICAS = 3
 SMALL_BATCH = 8
 SETTLE_S_MAX = 5.0
@@ -149,6 +155,9 @@ ALL_WORKS = WORKS | {
     CONFIRMED_SPACED: Work(128, callers=1),
     GATEWAY: Work(128, callers=64, window_s=LONG_WINDOW_S),
     GATEWAY_SPACED: Work(128, callers=1),
+    PARTITIONED: Work(128, callers=64, window_s=LONG_WINDOW_S),
+    BLOCKING_PUBLISH: Work(128, callers=1),
+    BLOCKING_SUBSCRIBE: Work(128, callers=1, window_s=LONG_WINDOW_S),
     LEAF: Work(128, callers=64, window_s=LONG_WINDOW_S),
     LEAF_SPACED: Work(128, callers=1),
     **dict.fromkeys(WITH_REPLICAS, Work(128, callers=1)),

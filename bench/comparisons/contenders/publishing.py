@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -31,11 +32,18 @@ PAUSE_S = 0.001
 """The pause after each message of a spaced workload, in which the servers go to sleep."""
 
 Job = Callable[[], Awaitable[None]]
+Publish = Callable[[bytes], Awaitable[object]]
+
+
+def in_turn(routes: list[Publish]) -> Publish:
+    """Return a function that publishes each message by the next of `routes`."""
+    next_route = itertools.cycle(routes).__next__
+    return lambda payload: next_route()(payload)
 
 
 async def measure_publishing(
     config: Config,
-    publish: Callable[[bytes], Awaitable[object]],
+    publish: Publish,
     receive: Callable[[int], Awaitable[None]],
     together: Callable[[list[Job]], Awaitable[object]],
 ) -> Sample:

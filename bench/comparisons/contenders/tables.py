@@ -69,6 +69,10 @@ BLOCKING = {
     works.VIEW: "`connect(…).request(…)`",
     works.GROUP_REQUEST: "`Group.request`",
 }
+BLOCKING_PUBSUB = {
+    works.BLOCKING_PUBLISH: "`pubsub.sync.publish`",
+    works.BLOCKING_SUBSCRIBE: "`pubsub.sync.subscribe`",
+}
 DATAGRAMS = {
     works.PING_OUT: "a ping, out",
     works.PING_IN: "a ping, in",
@@ -140,7 +144,12 @@ def comparisons() -> Iterator[Comparison]:
         base = "JetStream behind a leaf node, per server CPU second"
         row = f"through a gateway, {title}"
         yield Comparison(row, Cell(TRIO, work), base, [Cell(NATS, leaf)], rounds.per_server_second)
-    for ours, rival, titles in ((SYNC, ZMQ, BLOCKING), (CODEC, MSGSPEC, DATAGRAMS)):
+    for ours, rival, titles in (
+        (TRIO, NATS, {works.PARTITIONED: "`pubsub`, a topic of 16 partitions"}),
+        (SYNC, NATS, BLOCKING_PUBSUB),
+        (SYNC, ZMQ, BLOCKING),
+        (CODEC, MSGSPEC, DATAGRAMS),
+    ):
         for work, title in titles.items():
             base = "{}, per client CPU second"
             peers = [Cell(rival, work)]
@@ -203,6 +212,7 @@ def _comparisons_with_nats() -> Iterator[Comparison]:
             ('broker, lone messages, `idle="sleep"`', works.LONE, SLEEP),
             ("broker, lone messages 1 ms apart", works.SPACED, CROSS),
             ("broker, confirmed messages 1 ms apart", works.CONFIRMED_SPACED, CROSS),
+            ("`pubsub`, a topic of 16 partitions", works.PARTITIONED, CROSS),
             ("`pubsub` through a gateway", works.GATEWAY, CROSS),
             ("through a gateway, lone messages 1 ms apart", works.GATEWAY_SPACED, CROSS),
         ):

@@ -27,6 +27,8 @@ from comparisons.contenders.protocol import (
     FANOUT,
     IDLE,
     KEEPALIVE,
+    PARTITIONED,
+    PARTITIONS,
     PARTS,
     PUBLISHING,
     SPREAD,
@@ -42,9 +44,9 @@ from comparisons.contenders.protocol import (
     measure_sends,
     sample_of,
 )
-from comparisons.contenders.publishing import measure_publishing
+from comparisons.contenders.publishing import Publish, in_turn, measure_publishing
 from comparisons.windows import Phase, repeat
-from ztransport.broker._server import CREDIT_TIMEOUT_SECONDS, Broker
+from ztransport.broker import Broker
 from ztransport.topics import Topics
 from ztransport_bench.host import environment
 from ztransport_bench.host.processes import port_of
@@ -58,6 +60,7 @@ LIVENESS_TIMEOUT_MS = 300_000
 """A raised liveness timeout: while a client process waits for its turn to be measured, it blocks
 its event loop for longer than the default allows.
 """
+_KEYS = [b"customer-%d" % number for number in range(16 * PARTITIONS)]
 REQUEST_ID: ContextVar[bytes] = ContextVar("request_id")
 Job = Callable[[], Awaitable[None]]
 
@@ -132,7 +135,8 @@ class FaceContender:
             node.handle("count", tally.reply)
             node.handle("each", take)
             if self._has_broker:
-                Broker(node, Topics(), CREDIT_TIMEOUT_SECONDS)
+                partitions = PARTITIONS if config.work == PARTITIONED else 1
+                Broker(node, Topics(partitions=partitions), None)
             jobs: list[Job] = [
                 partial(batches, node.subscribe("sink")),
                 partial(iterate, node.subscribe("iterated")),
@@ -307,7 +311,9 @@ async def _drive_pubsub(loop: Face, config: Config, node: Any, address: str) -> 
     topic = str(time.monotonic_ns())
     publisher, subscriber = [await node.connect(address, pooled=False) for _ in range(2)]
     async with pubsub.subscribe(subscriber, topic) as incoming:
-        publish = partial(pubsub.publish, publisher, topic)
+        publish: Publish = partial(pubsub.publish, publisher, topic)
+        if config.work == PARTITIONED:
+            publish = in_turn([partial(pubsub.publish, publisher, topic, key=key) for key in _KEYS])
         read = partial(_read_and_acknowledge, incoming)
         return await measure_publishing(config, publish, read, loop.together)
 

@@ -6,9 +6,15 @@ from collections.abc import Callable
 from functools import partial
 
 import ztransport.sync as zt
-from comparisons.contenders import blocking, zt_replicas
+from comparisons.contenders import blocking, zt_replicas, zt_topics
 from comparisons.contenders.frames import Tally
-from comparisons.contenders.protocol import EVERY_WORK, WITH_REPLICAS, Config, Sample
+from comparisons.contenders.protocol import (
+    BLOCKING_PUBSUB,
+    EVERY_WORK,
+    WITH_REPLICAS,
+    Config,
+    Sample,
+)
 from comparisons.contenders.zt_face import settings
 from ztransport_bench.host.processes import port_of
 
@@ -17,6 +23,9 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
     """Serve until the process is ended."""
     if config.work in WITH_REPLICAS:
         zt_replicas.serve(config, ready)
+        return
+    if config.work in BLOCKING_PUBSUB:
+        zt_topics.serve(config, ready)
         return
     tally = Tally()
     with zt.open_node(**settings(config, is_server=True)) as node:
@@ -32,6 +41,8 @@ def drive(config: Config) -> Sample:
     """Run the client for the workload in `config`, and return its last measurement."""
     if config.work in WITH_REPLICAS:
         return zt_replicas.drive(config)
+    if config.work in BLOCKING_PUBSUB:
+        return zt_topics.drive(config)
     work, address = EVERY_WORK[config.work], f"{config.host}:{config.port}"
     with zt.open_node(**settings(config, is_server=False)) as node:
         peer = node.connect(address)

@@ -19,6 +19,7 @@ from comparisons.contenders.__main__ import ENVIRONMENT, main
 from comparisons.contenders.processes import SPIN, Cell, open_stage
 from comparisons.contenders.protocol import (
     ALL_WORKS,
+    BLOCKING_PUBSUB,
     CALLS,
     DATAGRAMS,
     EACH,
@@ -30,15 +31,16 @@ from comparisons.contenders.protocol import (
     LEAF,
     LEAF_SPACED,
     LONE,
+    PARTITIONED,
     PARTS,
     PING,
-    PUBLISHING,
     QUERY_CONTEXT,
     SPACED,
     STREAMED,
     VIEW,
     WAITING,
     WAKING,
+    WITH_BROKER,
     WITH_REPLICAS,
     Sample,
 )
@@ -235,7 +237,7 @@ def test_the_pages_say_what_a_record_without_matching_receivers_and_waiting_hand
 
 def test_a_checkout_without_pubsub_is_left_out_of_only_the_workloads_that_need_it(tmp_path) -> None:
     too_new = [one for one in ALL_WORKS if plan.predates(tmp_path, one)]
-    assert too_new == ["pubsub-spaced", GATEWAY, GATEWAY_SPACED]
+    assert too_new == ["pubsub-spaced", GATEWAY, GATEWAY_SPACED, PARTITIONED, *BLOCKING_PUBSUB]
     assert not plan.predates(ROOT, GATEWAY)
 
 
@@ -334,7 +336,7 @@ def test_every_contender_completes_messages_in_each_of_its_workloads(
         pytest.skip("`make compare NAME=contenders` installs it")
     kept = tmp_path / "record.json"
     works = f"ping,calls64,each128,oneway128,many64-waits,connections256,{PARTS}"
-    works += f",bulk1m,{ITERATED},{','.join((*PUBLISHING, *WAITING, *WAKING))}"
+    works += f",bulk1m,{ITERATED},{','.join((*WITH_BROKER, *WAITING, *WAKING))}"
     works += f",{','.join((*WITH_REPLICAS, *DATAGRAMS))}"
     options = ["--only", contender, "--works", works, "--placements", "cross"]
     options += ["--environment", str(ROOT / ENVIRONMENT), "--record", str(kept)]
