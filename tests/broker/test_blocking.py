@@ -8,6 +8,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from unittest import mock
 
 import pytest
 import trio
@@ -225,6 +226,43 @@ def test_a_publish_reopens_its_lane_after_the_brokers_restart(node, monkeypatch)
         with subscribe(peer, "jobs") as jobs:
             assert [publish(peer, "jobs", b"%d" % number) for number in range(3)] == [0, 1, 2]
             assert take(jobs, 3) == [0, 1, 2]
+
+
+def read_as_it_arrives(peer, jobs):
+    """Return the next message, which is published only once the read waits for it."""
+    ahead = jobs._ahead
+    with ThreadPoolExecutor() as pool:
+        reading = pool.submit(next, jobs)
+        block_until(lambda: ahead._wanted or ahead._merge.turns.is_taken)
+        publish(peer, "jobs", b"")
+        return reading.result(HANG_SECONDS)
+
+
+def test_a_subscriber_that_keeps_up_does_not_visit_the_loop_for_each_message(peer, monkeypatch):
+    monkeypatch.setattr("ztransport.pubsub._blocking._AHEAD_SECONDS", 1e-9)  # As after long pauses.
+    with subscribe(peer, "jobs") as jobs:
+        monkeypatch.setattr(jobs._ahead, "_fetch", fetch := mock.Mock(wraps=jobs._ahead._fetch))
+        for number in range(10):
+            assert read_as_it_arrives(peer, jobs).offset == number
+            jobs.acknowledge()
+    assert fetch.call_count < 10
+
+
+def test_a_subscriber_that_has_kept_up_can_time_out_fall_behind_and_end(peer):
+    with ThreadPoolExecutor() as pool, subscribe(peer, "jobs") as jobs:
+        jobs.acknowledge(read_as_it_arrives(peer, jobs))
+        with pytest.raises(zt.DeadlineExceeded), zt.timeout(0.01):
+            next(jobs)
+        publish(peer, "jobs", b"")
+        block_until(lambda: jobs._ahead._watcher is None)
+        assert not jobs._ahead.unread
+        assert next(jobs).offset == 1
+        jobs.acknowledge()
+        jobs.acknowledge(read_as_it_arrives(peer, jobs))
+        reading = pool.submit(list, jobs)
+        block_until(lambda: jobs._ahead._wanted)
+        jobs.unsubscribe()
+        assert reading.result(HANG_SECONDS) == []
 
 
 DAEMON = """

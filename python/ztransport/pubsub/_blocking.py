@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
+import queue
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import islice
@@ -31,8 +32,12 @@ from ztransport.pubsub._deliveries import (
 )
 from ztransport.pubsub._merge import Merge
 from ztransport.pubsub._reader import OnGap
-from ztransport.sync._loop import BackgroundLoop, acquire
+from ztransport.sync._concurrency import Queue
+from ztransport.sync._loop import BackgroundLoop, acquire, expired, time_left, wait_slice
 from ztransport.sync._proxy import SharedExitStack
+
+_AHEAD_MIN: Final = 2
+"""Only an attempt to take a second message shows that the first one has emptied its stream."""
 
 _AHEAD_MAX: Final = 1_000
 
@@ -43,6 +48,9 @@ meanwhile must wait that long for its turn.
 
 _FLUSH_SECONDS: Final = 0.02
 """How long acknowledgements wait for the next visit, before the loop collects them by itself."""
+
+_ALIVE_SECONDS: Final = 1.0
+"""How often a waiting thread checks that the loop has not died."""
 
 
 class ReadAhead:
@@ -65,6 +73,10 @@ class ReadAhead:
         """The arguments for ``on_gap``, and the errors for losses. They precede `unread`."""
         self._processed: deque[Receipt] = deque()
         self._ahead, self._fetched_at, self._flush_at = 1, -math.inf, -math.inf
+        self._watcher: asyncio.Task[None] | None = None
+        self._wanted = 0
+        """The most messages that a thread takes, while it waits for `_watcher`."""
+        self._wakeups: Queue[None] = loop.concurrency.new_queue()
 
     @property
     def is_closed(self) -> bool:
@@ -92,8 +104,24 @@ class ReadAhead:
             if self.unread or self._merge.is_closed:
                 return not self._merge.is_closed
             growth = _AHEAD_SECONDS / max(monotonic() - self._fetched_at, _AHEAD_SECONDS / 2)
-            self._ahead = min(math.ceil(self._ahead * growth) or 1, _AHEAD_MAX)
-            self._loop.run(self._fetch, max(count_max, self._ahead))
+            self._ahead = min(max(math.ceil(self._ahead * growth), _AHEAD_MIN), _AHEAD_MAX)
+            if self._watcher is None:
+                self._loop.run(self._fetch, max(count_max, self._ahead))
+            else:
+                self._wait_for_watcher(max(count_max, self._ahead))
+
+    def _wait_for_watcher(self, count_max: int) -> None:
+        self._loop._check_caller()
+        try:
+            self._wanted = count_max
+            if self._watcher is not None and not self.unread:
+                if (seconds := time_left(wait_slice() or _ALIVE_SECONDS)) == 0:
+                    raise expired()
+                self._wakeups.get(timeout=seconds)
+        except queue.Empty:
+            pass
+        finally:
+            self._wanted = 0
 
     def report_gaps(self) -> None:
         """Call ``on_gap`` for each gap, or raise its error. A failed call is repeated next time."""
@@ -109,6 +137,9 @@ class ReadAhead:
         self._flush()
         if self.unread or self._gaps:  # The visit of an interrupted read has brought these.
             return
+        if (first := self._merge.take()) is not None:
+            self._store(first, count_max)
+            return
         try:
             first = await self._merge.wait_for_message(until=self._has_gaps)
         except zt.Rejected as error:
@@ -117,17 +148,43 @@ class ReadAhead:
             self._gaps.append(error)  # It is raised only once, and the thread may be interrupted.
             return
         if first is not None:
-            receipts = self._merge.complete_batch(first, count_max)
-            if not self._must_acknowledge:
-                self._merge.acknowledge(receipts)
-            self.unread += receipts
-            # The count grows only while it is reached, so a burst after a calm time starts slowly.
-            self._ahead, self._fetched_at = min(self._ahead, len(receipts)), monotonic()
+            self._store(first, count_max)
+            if self._watcher is None and self._merge.is_idle:
+                self._watcher = asyncio.create_task(self._watch())
+
+    async def _watch(self) -> None:
+        """Deliver messages to a thread that keeps up with them, which saves it a visit for each.
+
+        This ends as soon as the thread is busy, and leaves gaps and errors to the next visit.
+        """
+        merge = self._merge
+        try:
+            while merge.is_idle:
+                await merge.changed.wait()
+                if not (count_max := self._wanted) or self.unread:
+                    break
+                if (first := merge.take()) is not None:
+                    self._store(first, count_max)
+                    self._wakeups.put(None)
+        except zt.Closed:
+            pass
+        finally:
+            self._watcher = None
+            if self._wanted:
+                self._wakeups.put(None)
+
+    def _store(self, first: Delivery, count_max: int) -> None:
+        receipts = self._merge.complete_batch(first, count_max)
+        if not self._must_acknowledge:
+            self._merge.acknowledge(receipts)
+        self.unread += receipts
+        # The count grows only while it is reached, so a burst after a calm time starts slowly.
+        self._ahead, self._fetched_at = min(self._ahead, len(receipts)), monotonic()
 
     def _has_gaps(self) -> bool:
         return bool(self._gaps)
 
-    def acknowledge(self, receipts: list[Receipt]) -> None:
+    def acknowledge(self, receipts: Iterable[Receipt]) -> None:
         """Have the loop acknowledge messages soon."""
         self._processed += receipts
         if (now := monotonic()) >= self._flush_at:
@@ -166,9 +223,29 @@ class Subscriber:
 
     def __next__(self) -> Delivery:
         """Return the next message. An interrupted call consumes none."""
-        if not (batch := self._read(1)):
-            raise StopIteration
-        return batch[0]
+        # This repeats `_read_batch` for one message, because the lists would double its cost.
+        ahead, outstanding, receipt = self._ahead, self._outstanding, None
+        try:
+            try:
+                if not self._turn.acquire(blocking=False):
+                    acquire(self._turn)
+                if self._is_exclusive and outstanding.receipts and not ahead.is_closed:
+                    raise unacknowledged()
+                if not ahead.fill(1):
+                    raise StopIteration
+                receipt = ahead.unread[0]
+                del ahead.unread[0]
+                if self._is_exclusive or self._hold:
+                    outstanding.add_single(receipt)
+            finally:
+                try:  # noqa: SIM105 - only the lock knows whether a signal came before it was taken
+                    self._turn.release()
+                except RuntimeError:
+                    pass
+        except BaseException:
+            self._put_back([] if receipt is None else [receipt])
+            raise
+        return receipt[0]
 
     def batches(self, count_max: int = 1_000) -> Iterator[list[Delivery]]:
         """Iterate over lists of the messages that have arrived, to store each list at once.
@@ -188,9 +265,9 @@ class Subscriber:
                 orders.acknowledge()
         """
         check_count(count_max)
-        return iter(partial(self._read, count_max, is_batch=True), [])
+        return iter(partial(self._read_batch, count_max), [])
 
-    def _read(self, count_max: int, *, is_batch: bool = False) -> list[Delivery]:
+    def _read_batch(self, count_max: int) -> list[Delivery]:
         """Return up to ``count_max`` messages, or none at the end."""
         ahead, taken = self._ahead, list[Receipt]()
         try:
@@ -201,7 +278,7 @@ class Subscriber:
                 if ahead.fill(count_max):
                     taken += islice(self._taking, min(count_max, len(ahead.unread)))
                 if self._is_exclusive or self._hold:
-                    self._outstanding.add(taken, is_batch=is_batch)
+                    self._outstanding.add_batch(taken)
             finally:
                 try:  # noqa: SIM105 - only the lock knows whether a signal came before it was taken
                     self._turn.release()
@@ -209,9 +286,12 @@ class Subscriber:
                     pass
             return [receipt[0] for receipt in taken]
         except BaseException:
-            ahead.unread.extendleft(reversed(taken))
-            self._outstanding.remove(taken)
+            self._put_back(taken)
             raise
+
+    def _put_back(self, receipts: list[Receipt]) -> None:
+        self._ahead.unread.extendleft(reversed(receipts))
+        self._outstanding.remove(receipts)
 
     def acknowledge(self, *deliveries: Delivery) -> None:
         """Acknowledge processed messages, as `ztransport.pubsub.Subscriber.acknowledge` does.
@@ -232,7 +312,11 @@ class Subscriber:
                 print(order.payload)
                 orders.acknowledge()
         """
-        if receipts := self._outstanding.select(deliveries):
+        outstanding = self._outstanding.receipts
+        if self._is_exclusive and not deliveries and outstanding:
+            self._ahead.acknowledge(outstanding.values())
+            outstanding.clear()
+        elif receipts := self._outstanding.select(deliveries):
             self._ahead.acknowledge(receipts)
             self._outstanding.remove(receipts)
 

@@ -81,12 +81,12 @@ async def publish(  # noqa: C901 - the hot path, in one frame
     metadata["topic"] = topic.encode() if type(topic) is str else encoded(topic)
     began, call = monotonic(), None
     # A subclass, a wrapper or tracing may have replaced `request`, which the fast path would skip.
-    is_standard = type(peer) is Peer and Peer.request is UNTRACED_REQUEST
-    lanes = getattr(peer, "_lanes", None) if is_standard else None
-    if lanes is None or lanes.bypassed_on != peer._connection_id:
+    if type(peer) is not Peer or Peer.request is not UNTRACED_REQUEST:
+        call = _call_on_lane(peer, lane_number(metadata) if is_routed else 0, timeout)
+    elif not (lanes := getattr(peer, "_lanes", None)) or lanes.bypassed_on != peer._connection_id:
         number = lane_number(metadata) if is_routed else 0
         if lanes is None or (ticket := lanes.follow(number, timeout)) is None:
-            call = _call_on_lane(peer, number, timeout)
+            call = through_peer(peer, number, timeout)
         else:
             # The usual case of `Publish.attempt`. Even a bare coroutine would cost a tenth more.
             waiter = None

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import ztransport as zt
 from ztransport._public import public
+
+if TYPE_CHECKING:
+    from ztransport.pubsub._reader import Reader
 
 _logger = logging.getLogger("ztransport.pubsub")
 
@@ -47,7 +50,9 @@ class Cursor:
 
     def acknowledge(self, offset: int) -> None:
         """Record that a message is processed."""
-        if offset == self.committed:
+        if offset == self.committed and not self.early:
+            self.committed = offset + 1
+        elif offset == self.committed:
             self._commit(offset + 1)
         elif offset > self.committed:
             self.early.add(offset)
@@ -66,8 +71,8 @@ class Cursor:
         self.committed = offset
 
 
-Receipt: TypeAlias = tuple[Delivery, int, Cursor]
-"""A delivery, with the number of its reader and the cursor that its offset belongs to."""
+Receipt: TypeAlias = tuple[Delivery, "Reader", Cursor]
+"""A delivery, with its reader and the cursor that its offset belongs to."""
 
 
 class Outstanding:
@@ -78,9 +83,13 @@ class Outstanding:
         self.receipts: dict[int, Receipt] = {}
         """By the identity of the delivery, because hashing a large one is slow."""
 
-    def add(self, receipts: Iterable[Receipt], *, is_batch: bool = False) -> None:
-        """Record that the program gets these messages."""
-        self._is_batch = is_batch
+    def add_single(self, receipt: Receipt) -> None:
+        """Record that the program gets one message."""
+        self.receipts[id(receipt[0])], self._is_batch = receipt, False
+
+    def add_batch(self, receipts: Iterable[Receipt]) -> None:
+        """Record that the program gets a list of messages."""
+        self._is_batch = True
         for receipt in receipts:
             self.receipts[id(receipt[0])] = receipt
 
@@ -98,7 +107,11 @@ class Outstanding:
                 " hold=True to subscribe if you acknowledge single messages"
             )
         if deliveries:
-            return [receipt for delivery in deliveries if (receipt := self._find(delivery))]
+            return [
+                receipt
+                for delivery in deliveries
+                if (receipt := self.receipts.get(id(delivery)) or self._find_copy(delivery))
+            ]
         if self._hold and self.receipts:
             raise zt.ConfigurationError(
                 "with hold=True, pass the processed messages: call acknowledge(*deliveries), and"
@@ -106,9 +119,7 @@ class Outstanding:
             )
         return list(self.receipts.values())
 
-    def _find(self, delivery: object) -> Receipt | None:
-        if (receipt := self.receipts.get(id(delivery))) is not None:
-            return receipt
+    def _find_copy(self, delivery: object) -> Receipt | None:
         if not isinstance(delivery, Delivery):
             raise zt.ConfigurationError(
                 f"acknowledge takes each Delivery as an argument, not a {type(delivery).__name__}:"

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
+from itertools import repeat
 from time import monotonic
 from typing import Final
 
@@ -40,12 +42,15 @@ _pack_into: Final = POSITION.pack_into
 class Merge:
     """The readers of one `subscribe` call. A message costs the same with any number of them.
 
-    Each reader's number is in one of three places: in `_ready`, at its empty stream, which appends
+    Each reader's number is in one of three states: in `_ready`, at its empty stream, which appends
     it to `_ready` when something arrives, or in `_parked` while it has no stream.
 
     Background tasks only open streams, so an unreachable broker delays no other partition. They
     start when the program reads or acknowledges, so a program that hangs stays disconnected.
     """
+
+    last_reader: Reader
+    """The reader of the message that `take` has returned last."""
 
     def __init__(
         self, source: Source, position: bytes, on_gap: OnGap | None, loop: base.Loop
@@ -57,8 +62,6 @@ class Merge:
         """Whether positions are those of a single partition. They are until there are more."""
         self._is_whole = False
         self.readers: list[Reader] = []
-        self.last_number = 0
-        """The reader of the message that `take` has returned last."""
         self._ready: deque[int] = deque()
         self._parked: set[int] = set()
         self._ended: set[int] = set()
@@ -67,7 +70,8 @@ class Merge:
         """The background task that has last opened each reader's stream."""
         self._opening: set[int] = set()
         self._untried: set[int] = set()
-        self._changed = Notifier(loop.engine)
+        self.changed = Notifier(loop.engine)
+        """Notifies of a message at an empty stream, an opened stream, an error and the end."""
         self.turns = Turns(loop.engine)
         """The tasks that wait for a message."""
         self._report_at = 0.0
@@ -77,36 +81,49 @@ class Merge:
         """Whether `take` returns nothing: there is an error, or the subscription is ending."""
 
     def take(self) -> Delivery | None:
-        """Return a message that has arrived. After `None`, call `wait_for_message`."""
+        """Return a message that has arrived. After `None`, call `wait_for_message`.
+
+        This is the hot path, so it reads the stream and advances the cursor in one frame.
+        """
         if self._ended:
             self._reopen_ended()
         ready = self._ready
         while ready and not self._is_halted:
             reader = self.readers[number := ready[0]]
             try:
-                payload = reader.take()
-            except zt.Error as error:  # The caller may already have part of a batch.
-                self._fail(error)
-                break
-            if payload is None:
-                if self._set_aside(number, reader):
-                    continue
-                break
-            self.last_number, cursor = number, reader.cursor
-            offset = cursor.next_offset
+                if (feed := reader.feed) is None or (payload := feed.stream._next_held()) is None:
+                    if self._set_aside(number, reader):
+                        continue
+                    break
+            except (StopAsyncIteration, zt.Error) as end:
+                self._end_feed(reader, end)
+                continue
+            offset, cursor = feed.offset, reader.cursor
+            feed.offset = next_offset = offset + 1
+            if offset < cursor.next_offset:
+                reader.commit()  # The message is a duplicate, whose acknowledgement may be lost.
+                continue
+            cursor.next_offset = next_offset
+            self.last_reader = reader
             if self._is_plain:
-                return _new_tuple(Delivery, (payload, offset - 1, _pack(offset, cursor.epoch)))
+                return _new_tuple(Delivery, (payload, offset, _pack(next_offset, cursor.epoch)))
             ready.rotate(-1)
             if monotonic() >= self._report_at:
                 self._report_progress()
-            _pack_into(self._position, 1 + 16 * number, offset, cursor.epoch)
-            return _new_tuple(Delivery, (payload, offset - 1, bytes(self._position)))
+            _pack_into(self._position, 1 + 16 * number, next_offset, cursor.epoch)
+            return _new_tuple(Delivery, (payload, offset, bytes(self._position)))
         return None
+
+    def _end_feed(self, reader: Reader, end: Exception) -> None:
+        try:
+            reader.end_feed(end)
+        except zt.Error as error:  # The caller of `take` may already have part of a batch.
+            self._fail(error)
 
     def _set_aside(self, number: int, reader: Reader) -> bool:
         """Remove a reader without a message from `_ready`, unless it needs `wait_for_message`."""
         if (feed := reader.feed) is not None:
-            if not feed.stream._report_readable_to(self._ready, number, self._changed):
+            if not feed.stream._report_readable_to(self._ready, number, self.changed):
                 return False  # The task's time slice is used up.
         elif reader.must_resume:
             return False
@@ -118,19 +135,33 @@ class Merge:
 
     def receipt(self, delivery: Delivery) -> Receipt:
         """Return the receipt of the message that `take` has returned last."""
-        return delivery, self.last_number, self.readers[self.last_number].cursor
+        return delivery, self.last_reader, self.last_reader.cursor
 
     def complete_batch(self, first: Delivery, count_max: int) -> list[Receipt]:
         """Return the receipts of the last message, and of further ones that have arrived."""
         receipts = [self.receipt(first)]
+        if self._is_plain:
+            receipts += self._take_more(self.readers[0], count_max - 1)
         while len(receipts) < count_max and (delivery := self.take()) is not None:
-            receipts.append(self.receipt(delivery))
+            receipts.append((delivery, self.last_reader, self.last_reader.cursor))
         return receipts
+
+    def _take_more(self, reader: Reader, count_max: int) -> Iterator[Receipt]:
+        """Do the work of `take` for the only partition, without Python code for each message."""
+        cursor = reader.cursor
+        offset = cursor.next_offset
+        positions = map(_pack, itertools.count(offset + 1), repeat(cursor.epoch))
+        fields = zip(reader.take_more(count_max), itertools.count(offset), positions, strict=False)
+        return zip(map(_new_tuple, repeat(Delivery), fields), repeat(reader), repeat(cursor))
 
     def acknowledge(self, receipts: Iterable[Receipt]) -> None:
         """Acknowledge messages, in any order."""
-        for delivery, number, cursor in receipts:
-            self.readers[number].acknowledge(delivery.offset, cursor)
+        readers = set()
+        for delivery, reader, cursor in receipts:
+            cursor.acknowledge(delivery.offset)
+            readers.add(reader)
+        for reader in readers:
+            reader.commit()
         if self._ended:
             self._reopen_ended()
         if not self._is_plain and monotonic() >= self._report_at:
@@ -158,7 +189,7 @@ class Merge:
                     raise self._error
                 if self._is_leaving or not self._ready:
                     self._reopen_ended()
-                    await self._changed.wait()
+                    await self.changed.wait()
                 elif self.readers[self._ready[0]].must_resume:
                     await self._resume([self._ready[0]])
                     if until():
@@ -169,6 +200,11 @@ class Merge:
             return delivery
         finally:
             turns.release()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether `take` can return nothing, and nothing needs to be done, until `changed`."""
+        return not (self._ready or self._ended or self._is_halted)
 
     async def _resume(self, numbers: Iterable[int]) -> None:
         """Switch readers to their new streams, and act on what those report."""
@@ -219,16 +255,16 @@ class Merge:
 
     def _note_tried(self, number: int) -> None:
         self._untried.discard(number)
-        self._changed.notify()
+        self.changed.notify()
 
     def _fail(self, error: Exception) -> None:
         self._error, self._is_halted = self._error or error, True
-        self._changed.notify()
+        self.changed.notify()
 
     async def _wait_for_change(self) -> None:
         self._reopen_ended()
         if self._error is None:
-            await self._changed.wait()
+            await self.changed.wait()
         if self._error is not None:
             raise self._error
 
@@ -261,7 +297,7 @@ class Merge:
         wait = base.running().wait_bounded
         while self._untried and self._error is None:
             self._reopen_ended()
-            if not await wait(self._changed.wait(), _SILENCE_SECONDS, shield=False):
+            if not await wait(self.changed.wait(), _SILENCE_SECONDS, shield=False):
                 break
         if self._error is not None:
             raise self._error
@@ -283,16 +319,16 @@ class Merge:
         self._add_readers(count)
 
     async def _query(self) -> None:
-        await base.running().wait_bounded(self._changed.wait(), _QUERY_SECONDS, shield=False)
+        await base.running().wait_bounded(self.changed.wait(), _QUERY_SECONDS, shield=False)
         if not self._source.partitions and self._error is None:
             with suppress(zt.Error):  # Partition 0 will bring the number, or the same error.
                 await self._source.query_partitions()
-                self._changed.notify()
+                self.changed.notify()
 
     async def leave(self) -> None:
         """Unsubscribe from all partitions. If that is cancelled, the subscription continues."""
         while self._is_leaving:
-            await self._changed.wait()
+            await self.changed.wait()
         if self.is_closed:
             return
         self._is_leaving = self._is_halted = True
@@ -312,7 +348,7 @@ class Merge:
         for number, reader in enumerate(self.readers):
             reader.stay()
             self._ended.add(number)
-        self._changed.notify()
+        self.changed.notify()
 
     def may_have_work(self) -> bool:
         """Whether a message is unacknowledged or unread, or a stream can still bring one."""
@@ -329,7 +365,7 @@ class Merge:
             stack.close()
         for reader in self.readers:
             reader.close()
-        self._changed.notify()
+        self.changed.notify()
 
 
 @asynccontextmanager

@@ -8,7 +8,8 @@ import math
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from itertools import islice
+from typing import TypeAlias
 
 import ztransport as zt
 from ztransport._broker import refusals, wire
@@ -17,9 +18,6 @@ from ztransport.pubsub._deliveries import Cursor
 from ztransport.pubsub._source import INTERRUPTED, Source, now
 
 OnGap: TypeAlias = Callable[[int | None], object]
-
-_ALL: Final = 2**62
-"""A count that acknowledges all that was taken from a stream."""
 
 _logger = logging.getLogger("ztransport.pubsub")
 
@@ -67,7 +65,7 @@ class Feed:
 
 
 class Reader:
-    """Reads one partition: call `take`, `resume` if it `must_resume`, and `reopen` if it needs to.
+    """Reads one partition: read `feed`, call `resume` if it `must_resume`, and `reopen` it.
 
     Another task may reopen it, because that consumes no message and calls no user code.
 
@@ -115,44 +113,26 @@ class Reader:
         feed.offset_at_end = min(feed.offset_at_end, feed.offset)
         return True
 
-    def take(self) -> bytes | None:
-        """Return the next message that has arrived, and advance `cursor` past it."""
-        while (feed := self.feed) is not None:
-            try:
-                if (payload := feed.stream._next_held()) is None:
-                    break
-            except (StopAsyncIteration, zt.Error) as end:
-                self._end_feed(feed, end)
-                break
-            feed.offset = offset = feed.offset + 1
-            if offset > self.cursor.next_offset:
-                self.cursor.next_offset = offset
-                return payload
-            self._send_acknowledgement(feed)  # The last stream may have lost it.
-        return None
-
-    def acknowledge(self, offset: int, cursor: Cursor) -> None:
-        """Acknowledge a message. The broker hears of it once all earlier ones are acknowledged."""
-        cursor.acknowledge(offset)
-        if (feed := self.feed) is not None and cursor is self.cursor:
-            if feed.offset < cursor.committed:
-                self._skip_duplicates(feed)
-            self._send_acknowledgement(feed)
-
-    def acknowledge_all(self) -> None:
-        """Acknowledge every message that was taken, if none was acknowledged out of order."""
-        cursor = self.cursor
-        cursor.committed = cursor.next_offset
+    def take_more(self, count_max: int) -> list[bytes]:
+        """Return the messages that have arrived after the one that `Merge.take` has returned."""
+        payloads: list[bytes] = []
         if (feed := self.feed) is not None:
-            feed.stream._acknowledge_lazily(_ALL)
+            with suppress(StopAsyncIteration, zt.Error):  # `Merge.take` meets the same end.
+                payloads += islice(iter(feed.stream._next_held, None), count_max)
+            self.cursor.next_offset = feed.offset = feed.offset + len(payloads)
+        return payloads
 
-    def _send_acknowledgement(self, feed: Feed) -> None:
-        # Add one: the stream's first message holds the start, and is no message of the topic.
-        feed.stream._acknowledge_lazily(1 + self.cursor.committed - feed.start)
+    def commit(self) -> None:
+        """Send the cursor's committed offset to the broker, with the next acknowledgements."""
+        if (feed := self.feed) is not None:
+            if feed.offset < self.cursor.committed:
+                self._skip_duplicates(feed)
+            # Add one: the stream's first message holds the start, and is no message of the topic.
+            feed.stream._acknowledge_lazily(1 + self.cursor.committed - feed.start)
 
     def _skip_duplicates(self, feed: Feed) -> None:
         """Take what a new stream has redelivered, since it can acknowledge only what was taken."""
-        with suppress(StopAsyncIteration, zt.Error):  # `take` meets the same end.
+        with suppress(StopAsyncIteration, zt.Error):  # `Merge.take` meets the same end.
             while feed.offset < self.cursor.committed and feed.stream._next_held() is not None:
                 feed.offset += 1
 
@@ -168,8 +148,10 @@ class Reader:
             with suppress(zt.Error):
                 feed.stream.send_many_nowait([wire.PROGRESS])
 
-    def _end_feed(self, feed: Feed, end: Exception) -> None:
+    def end_feed(self, end: Exception) -> None:
         """Drop an exhausted stream, and raise its error unless a new stream can continue it."""
+        feed = self.feed
+        assert feed is not None
         if isinstance(end, zt.Rejected):
             self._source.note_misrouting(end)
         elif not isinstance(end, (StopAsyncIteration, *INTERRUPTED)):

@@ -10,6 +10,9 @@ from ztransport._public import public
 from ztransport.pubsub._deliveries import Delivery, Outstanding, check_count, unacknowledged
 from ztransport.pubsub._merge import Merge
 
+_ALL: Final = 2**62
+"""A count that acknowledges all that was taken from a stream."""
+
 _SHARED: Final = (
     "a subscriber has one reader at a time: read in one task, or pass hold=True to subscribe, and"
     " each processed message to acknowledge"
@@ -25,6 +28,7 @@ class Subscriber:
         self._is_exclusive = durable and not hold
         """Whether each read must be acknowledged before the next."""
         self._outstanding = Outstanding(hold=hold)
+        self._receipts = self._outstanding.receipts
         self._last: Delivery | None = None
         """An exclusive subscriber's unacknowledged message. `_outstanding` would be slower."""
 
@@ -35,18 +39,17 @@ class Subscriber:
     async def __anext__(self) -> Delivery:
         """Return the next message. A cancelled call consumes none."""
         merge = self._merge
-        if self._is_exclusive and (
-            self._last is not None or self._outstanding.receipts or merge.turns.is_taken
-        ):
+        if self._is_exclusive and (self._last or self._receipts or merge.turns.is_taken):
             self._refuse_read()
         if (delivery := merge.take() or await merge.wait_for_message()) is None:
             raise StopAsyncIteration
         if self._is_exclusive:
             self._last = delivery
         elif self._hold:
-            self._outstanding.add([merge.receipt(delivery)])
+            self._outstanding.add_single(merge.receipt(delivery))
         else:
-            merge.readers[merge.last_number].acknowledge_all()
+            self._last = delivery
+            self.acknowledge()
         return delivery
 
     def batches(self, count_max: int = 1_000) -> AsyncIterator[list[Delivery]]:
@@ -71,14 +74,13 @@ class Subscriber:
 
     async def _read_batch(self, count_max: int) -> list[Delivery]:
         merge = self._merge
-        is_busy = self._last is not None or self._outstanding.receipts or merge.turns.is_taken
-        if self._is_exclusive and is_busy:
+        if self._is_exclusive and (self._last or self._receipts or merge.turns.is_taken):
             self._refuse_read()
         if (first := merge.take() or await merge.wait_for_message()) is None:
             raise StopAsyncIteration
         receipts = merge.complete_batch(first, count_max)
         if self._is_exclusive or self._hold:
-            self._outstanding.add(receipts, is_batch=True)
+            self._outstanding.add_batch(receipts)
         else:
             merge.acknowledge(receipts)
         return [receipt[0] for receipt in receipts]
@@ -109,19 +111,23 @@ class Subscriber:
                 print(order.payload)
                 orders.acknowledge()
         """
-        merge = self._merge
-        if self._last is not None and (not deliveries or deliveries == (self._last,)):
-            merge.readers[merge.last_number].acknowledge_all()
-            self._last = None
-            return
-        self._record_last()
+        if self._last is not None:
+            if not deliveries or deliveries == (self._last,):
+                # All earlier messages are acknowledged, so this needs no record of single offsets.
+                reader, self._last = self._merge.last_reader, None
+                cursor = reader.cursor
+                cursor.committed = cursor.next_offset
+                if (feed := reader.feed) is not None:
+                    feed.stream._acknowledge_lazily(_ALL)
+                return
+            self._record_last()
         receipts = self._outstanding.select(deliveries)
-        merge.acknowledge(receipts)
+        self._merge.acknowledge(receipts)
         self._outstanding.remove(receipts)
 
     def _record_last(self) -> None:
         if self._last is not None:
-            self._outstanding.add([self._merge.receipt(self._last)])
+            self._outstanding.add_single(self._merge.receipt(self._last))
             self._last = None
 
     async def unsubscribe(self) -> None:
