@@ -147,20 +147,16 @@ class Error(Exception):
         not started. The handler may have done work before that operation, so the caller gets
         "unknown".
         """
-        return "unknown" if self.retry_safe and not self._is_chosen() else self.retry
+        return "unknown" if self.retry_safe and self._has_escaped() else self.retry
 
-    def _is_chosen(self) -> bool:
-        """Whether a handler that raises this error has chosen it as its reply.
+    def _has_escaped(self) -> bool:
+        """Whether a handler that raises this error has not chosen it as its reply.
 
         An error is a reply only if the program has created it or passed it on, or if it answers a
         forwarded request. So an error that nobody has marked stays in the handler's process.
         """
         is_of_a_forward = self._call is not None and self._call[0] == "forward"
-        return self._is_deliberate or self._is_passed_on or is_of_a_forward
-
-    def _has_escaped(self) -> bool:
-        """Whether the caller of a handler that raises this error must not see it."""
-        return not self._is_chosen()
+        return not (self._is_deliberate or self._is_passed_on or is_of_a_forward)
 
     def _for_caller(self, is_exposed: bool = False) -> "Error":
         """Return what the caller of a handler gets if that raises this error."""
