@@ -120,12 +120,16 @@ pub(crate) fn sections(bytes: &[u8]) -> Result<Vec<Section>, &'static str> {
 /// Parses the sections and the lines between them, in order.
 pub(crate) fn parts(bytes: &[u8]) -> impl Iterator<Item = Result<Part<'_>, &'static str>> {
     let mut lines = bytes.split(|byte| matches!(byte, b'\n' | b'\r'));
+    let mut after_end: Option<&[u8]> = None;
     std::iter::from_fn(move || {
-        let line = lines.next()?;
+        let line = after_end.take().or_else(|| lines.next())?;
         // Concatenated files can have a byte order mark at the start of any section.
         let line = (line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)).trim_ascii();
         Some(begin_label(line).and_then(|label| match label {
-            Some(label) => section(label, &mut lines).map(Part::Section),
+            Some(label) => section(label, &mut lines).map(|(section, rest)| {
+                after_end = (!rest.is_empty()).then_some(rest);
+                Part::Section(section)
+            }),
             None => Ok(Part::Text(line)),
         }))
     })
@@ -143,22 +147,25 @@ fn begin_label(line: &[u8]) -> Result<Option<&str>, &'static str> {
     Ok(Some(label))
 }
 
+/// Parses a section, and also returns the rest of its END line, where appended bytes land if the
+/// file had no final line break.
 fn section<'a>(
     label: &str,
     lines: &mut impl Iterator<Item = &'a [u8]>,
-) -> Result<Section, &'static str> {
+) -> Result<(Section, &'a [u8]), &'static str> {
     let end = format!("{END}{label}{DASHES}");
     let (mut body, mut is_encrypted) = (Vec::new(), false);
     for line in lines.map(<[u8]>::trim_ascii) {
-        if line == end.as_bytes() {
-            return Ok(Section {
+        if let Some(rest) = line.strip_prefix(end.as_bytes()) {
+            if rest.starts_with(DASHES.as_bytes()) {
+                return Err(JOINED);
+            }
+            let section = Section {
                 label: label.to_owned(),
                 is_encrypted,
                 der: decode(&body)?,
-            });
-        }
-        if line.starts_with(end.as_bytes()) {
-            return Err(JOINED);
+            };
+            return Ok((section, rest));
         }
         if line.starts_with(DASHES.as_bytes()) {
             break;

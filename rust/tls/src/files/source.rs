@@ -14,7 +14,7 @@ use crate::error::Error;
 pub(crate) const TRUST_OPTION: &str = "trust";
 /// The remedy for a trust file that is refused because it has no certificate.
 pub(crate) const TRUST_NOBODY: &str =
-    "add a certificate, or to trust nobody, write only a comment line that begins with #";
+    "add a certificate, or to trust nobody, write only a comment line that begins with #, in UTF-8";
 
 /// The file permission bits for "others".
 const MODE_OTHERS: u32 = 0o007;
