@@ -155,6 +155,18 @@ async def test_a_wildcard_admits_only_private_cas_and_pins(
         assert await outcome(connect, pinned) == "pinned.example"
 
 
+@pytest.mark.parametrize("is_upstream", [False, True])
+@pytest.mark.parametrize(("open_to", "enforce"), [(["anonymous", "*"], True), (["*"], False)])
+async def test_a_public_certificate_that_no_rule_names_gets_just_what_an_anonymous_caller_gets(
+    serve, is_upstream, open_to, enforce
+):
+    access = Access([Rule(callers=["partner.example", *open_to], calls=METHOD)], enforce=enforce)
+    async with serve(access, is_upstream=is_upstream) as connect:
+        assert await outcome(connect) == ""
+        assert await outcome(connect, leaf(PUBLIC, "stranger.example")) == ""
+        assert await outcome(connect, leaf(PUBLIC, "partner.example")) == "partner.example"
+
+
 async def test_a_public_certificate_is_no_proxy_and_has_no_identity(serve):
     async def check_identity(call, proceed):
         assert (call.peer.identity, call.peer.tls.certificate) == (None, None)

@@ -18,7 +18,7 @@ from ztransport._errors import error_reply
 from ztransport._security import for_checked_names
 from ztransport.edge import _watched, zeebe
 from ztransport.edge._access.interceptor import Access
-from ztransport.edge._calls import Call, Interceptor, Proceed, chained
+from ztransport.edge._calls import Call, Interceptor, Proceed, PublicCaller, chained
 from ztransport.edge._misconfiguration import MisconfigurationLog
 from ztransport.edge.authentication import Authentication
 from ztransport.edge.authentication._client_headers import drop_claims, mark_claims
@@ -136,6 +136,8 @@ class Front(ABC):
         drop_claims(call)
         if zeebe.PHYSICAL_TENANT in call.metadata:
             _read_physical_tenant(call)
+        if type(call.caller) is PublicCaller:
+            self._tables[0]._anonymise_unless_named(call)
         subject = zeebe.subject_of(call.method, call.payload)
         if subject is None:
             return await proceed(call)

@@ -37,7 +37,7 @@ from ztransport.edge._access.rules import (
     warn,
     warn_of_missing_logins,
 )
-from ztransport.edge._calls import Call, Caller, Proceed, PublicCaller
+from ztransport.edge._calls import ANONYMOUS, Call, Caller, Proceed, PublicCaller
 from ztransport.edge._credentials import LOGINS, Logins
 from ztransport.edge._revocation import Guard
 from ztransport.edge._watched import Watched
@@ -177,6 +177,17 @@ class Access:
         """Whether a rule allows a call. A ``resource`` of `None` means any resource and tenant."""
         return self._current().find(caller, method, resource, tenant, physical_tenant) > 0
 
+    def _anonymise_unless_named(self, call: Call) -> None:
+        """Let a client of a public CA make an anonymous call, unless a rule for the method names it.
+
+        Later interceptors and the upstream then get no name that they might rely on. If anonymous
+        calls are refused too, the client keeps its name, so that the refusal can explain the cause.
+        """
+        method, physical_tenant = call.method, call.physical_tenant
+        is_named = self.allows(call.caller, method, None, "", physical_tenant)
+        if not is_named and self.may_try(ANONYMOUS, method, physical_tenant):
+            call.details["claimed"], call.caller = call.caller.name, ANONYMOUS
+
     def _tenants_of(self, call: Call, resource: str) -> list[str] | None:
         """Return the tenants that the rules grant for a call; `None` if it is not restricted."""
         if not self._enforce:
@@ -230,5 +241,5 @@ def _refusal(
         return error_reply(Status.UNAUTHENTICATED, f"{text}, or use a client certificate")
     text = f"{caller.name} may not call {subject}: no rule of the edge allows it"
     if isinstance(caller, PublicCaller):
-        text += ". Its certificate is from a public CA, so callers must have its name or its domain"
+        text += ". Its certificate is from a public CA, so a rule must name it or its domain"
     return error_reply(Status.PERMISSION_DENIED, text)
