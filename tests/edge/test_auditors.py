@@ -15,6 +15,7 @@ from tests.support.edges import in_thread
 from tests.support.upstreams import Upstream, edge, upstream
 from ztransport._ztransport import audit_fields
 from ztransport.edge import ANONYMOUS, Access, Rule, zeebe
+from ztransport.edge._calls import PublicCaller
 from ztransport.edge.audit import AuditLog, _refusals
 from ztransport.edge.audit._log import TEXT_LENGTH_MAX
 from ztransport.edge.audit._signed_log import LogChanged, verify
@@ -168,6 +169,19 @@ async def test_a_flood_of_denied_calls_is_summarised_without_hiding_authenticate
     assert f"only counted: {summary['omitted']} calls" in run(
         "verify", folder, "--key", key.verifier
     )
+
+
+async def test_the_names_of_public_certificates_share_the_budget_of_an_anonymous_caller(
+    folder, monkeypatch
+):
+    monkeypatch.setattr(_refusals, "SOURCE", _refusals.Budget(2_000, 1))
+    async with connected_peer() as peer, opened(folder) as log:
+        for number in range(20):
+            caller = PublicCaller(f"{number}.evil.example", "client", "certificate", "certificate")
+            await refuse(log, call_of(peer, caller=caller), 1)
+    first, *_, summary = lines_of(folder)
+    assert first["actor"] == "0.evil.example"
+    assert summary["omitted"] > 10
 
 
 def test_audit_lines_for_denied_calls_are_rate_limited_per_source_address():
