@@ -110,7 +110,9 @@ def test_stray_bytes_are_logged_with_their_line_and_the_rest_is_loaded(
     assert error.startswith(f"{file}: line {LINES + offset} holds {words}")
 
 
-@pytest.mark.parametrize("appended", [NEW.der, NEW.pem.decode().encode("utf-16-le")], ids=["DER", "UTF-16"])
+@pytest.mark.parametrize(
+    "appended", [NEW.der, NEW.pem.decode().encode("utf-16-le")], ids=["DER", "UTF-16"]
+)
 def test_stray_bytes_after_a_file_without_a_final_line_break_fail_no_load(load, caplog, appended):
     assert admits(load(OLD.pem.strip() + appended), OLD)
     assert f"line {LINES} holds binary data" in caplog.text

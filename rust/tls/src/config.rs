@@ -214,7 +214,7 @@ pub struct Options {
     /// chain.
     pub trust: Vec<TrustSource>,
     /// The roots of public CAs, which admit a client only if names are granted. They add no trust.
-    /// Default: Mozilla's list. The roots that have left that list count as public too.
+    /// Default: Mozilla's list. The roots that Mozilla has retired count as public too.
     pub public_roots: &'static [TrustAnchor<'static>],
     /// Whether the application checks the names in the client certificates of public CAs. Where
     /// certificates are optional and no names are granted, such a client is then not refused. It is

@@ -234,7 +234,7 @@ fn signing_key(
 /// The cause and the remedy for a key that is not that of the chain's first certificate.
 fn mismatch(key: &dyn SigningKey, chain: &[CertificateDer<'_>], chain_name: &str) -> String {
     let has_key = |der: &CertificateDer<'_>| {
-        Certificate::parse(der).is_some_and(|one| key.public_key() == Some(one.key_der()))
+        Certificate::parse(der).is_some_and(|parsed| key.public_key() == Some(parsed.key_der()))
     };
     let cause = format!("is not the key of the first certificate in {chain_name}");
     match chain.iter().position(has_key) {
@@ -293,7 +293,7 @@ fn check_chain(
     let mut issuers = Vec::new();
     for (index, der) in chain.iter().enumerate().skip(1) {
         let found = Certificate::read(der);
-        let checked = found.and_then(|one| one.check_validity(now).map(|()| issuers.push(one)));
+        let checked = found.and_then(|ca| ca.check_validity(now).map(|()| issuers.push(ca)));
         warnings.extend(checked.err().map(|error| {
             let needed = "peers that need it refuse this node";
             format!("{name}: certificate {}: {error}; {needed}", index + 1)
@@ -307,11 +307,11 @@ fn check_chain(
 
 /// Counts the intermediate CAs between `leaf` and its root, by following issuer names.
 fn depth(leaf: &Certificate, mut issuers: Vec<Certificate>) -> usize {
-    issuers.retain(|one| !one.is_self_issued());
+    issuers.retain(|ca| !ca.is_self_issued());
     let (all, mut last) = (issuers.len(), None);
     while let Some(index) = issuers
         .iter()
-        .position(|one| last.as_ref().unwrap_or(leaf).names_issuer(one))
+        .position(|ca| last.as_ref().unwrap_or(leaf).names_issuer(ca))
     {
         last = Some(issuers.swap_remove(index));
     }

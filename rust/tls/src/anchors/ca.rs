@@ -30,7 +30,7 @@ impl Ca {
 
     /// Whether both have the same name and key, as a CA and its renewal do.
     pub(crate) fn is_same_as(&self, other: &Self) -> bool {
-        let (own, its) = (&self.certificate, &other.certificate);
-        own.key() == its.key() && own.subject_der() == its.subject_der()
+        let (own, theirs) = (&self.certificate, &other.certificate);
+        own.key() == theirs.key() && own.subject_der() == theirs.subject_der()
     }
 }

@@ -147,13 +147,15 @@ impl Anchors {
             let subject = subject_of(&der).map_or(String::new(), |name| format!(" ({name})"));
             let problem = self.add(der, options, own)?;
             let number = index + 1;
-            warnings
-                .extend(problem.map(|it| format!("{name}: certificate {number}{subject} {it}")));
+            warnings.extend(
+                problem.map(|text| format!("{name}: certificate {number}{subject} {text}")),
+            );
         }
         Ok(warnings)
     }
 
-    /// Prepares the added certificates for lookups. Fails if there is none, unless that is meant.
+    /// Prepares the added certificates for lookups. An empty store is an error, unless a file has
+    /// only comments.
     fn finish(mut self, algorithms: &WebPkiSupportedAlgorithms) -> Result<Self, Error> {
         if self.pins.is_empty() {
             if !self.has_emptied_file {
@@ -162,7 +164,7 @@ impl Anchors {
             self.warnings.push(format!("{TRUST_OPTION}: {NOBODY}"));
         }
         self.pins
-            .sort_unstable_by(|one, other| one.as_ref().cmp(other.as_ref()));
+            .sort_unstable_by(|left, right| left.as_ref().cmp(right.as_ref()));
         self.order_roots_first(algorithms);
         Ok(self)
     }
@@ -221,15 +223,15 @@ impl Anchors {
     /// Moves the trust anchors to the front of `cas` and fills `roots`. An anchor is a CA that is
     /// self-signed or has no unexpired trusted issuer.
     fn order_roots_first(&mut self, algorithms: &WebPkiSupportedAlgorithms) {
-        let issued = |by: &Arc<Ca>, one: &Arc<Ca>| {
-            !by.has_expired && by.issued(&one.der, &one.certificate, algorithms)
+        let issued = |by: &Arc<Ca>, ca: &Arc<Ca>| {
+            !by.has_expired && by.issued(&ca.der, &ca.certificate, algorithms)
         };
         let all = std::mem::take(&mut self.cas);
-        let is_root = |one: &Arc<Ca>| issued(one, one) || !all.iter().any(|by| issued(by, one));
+        let is_root = |ca: &Arc<Ca>| issued(ca, ca) || !all.iter().any(|by| issued(by, ca));
         let (mut roots, mut rest): (Vec<_>, Vec<_>) = all.iter().cloned().partition(is_root);
         let mut below: Vec<Arc<Ca>> = Vec::new();
         loop {
-            let has_issuer = |one: &Arc<Ca>| roots.iter().chain(&below).any(|by| issued(by, one));
+            let has_issuer = |ca: &Arc<Ca>| roots.iter().chain(&below).any(|by| issued(by, ca));
             let (found, left): (Vec<_>, Vec<_>) = rest.into_iter().partition(has_issuer);
             rest = left;
             if found.is_empty() {
@@ -240,8 +242,8 @@ impl Anchors {
         // The CAs left in `rest` descend from CAs that cross-signed each other. Such a cycle has no
         // root, so they all become trust anchors.
         roots.append(&mut rest);
-        let anchor = |one: &Arc<Ca>| {
-            let anchor = webpki::anchor_from_trusted_cert(&one.der);
+        let anchor = |ca: &Arc<Ca>| {
+            let anchor = webpki::anchor_from_trusted_cert(&ca.der);
             anchor.ok().map(|anchor| anchor.to_owned())
         };
         self.roots = roots.iter().filter_map(anchor).collect();
@@ -284,7 +286,7 @@ impl Anchors {
         &'a self,
         presented: &'a [CertificateDer<'a>],
     ) -> Vec<CertificateDer<'a>> {
-        let trusted = self.cas[self.roots.len()..].iter().map(|one| &one.der);
+        let trusted = self.cas[self.roots.len()..].iter().map(|ca| &ca.der);
         let others = trusted.filter(|der| !presented.contains(der));
         let all = presented.iter().chain(others);
         all.map(|der| CertificateDer::from(der.as_ref())).collect()
@@ -292,8 +294,8 @@ impl Anchors {
 
     /// The unexpired CAs that the user has chosen, as opposed to those of the operating system.
     pub(crate) fn chosen_cas(&self) -> impl Iterator<Item = &Certificate> {
-        let valid = self.chosen.iter().filter(|one| !one.has_expired);
-        valid.map(|one| &one.certificate)
+        let valid = self.chosen.iter().filter(|ca| !ca.has_expired);
+        valid.map(|ca| &ca.certificate)
     }
 
     /// A chosen CA that is not known to be public, but is in the operating system's store, or was
@@ -308,13 +310,15 @@ impl Anchors {
         found.map(|ca| &ca.certificate)
     }
 
-    /// A trusted public CA, if nothing else is trusted. The leaf of a public chain among `own` does
-    /// not count unless it is named: `chain` pins it, but the user means its CA. An emptied file
-    /// does count, so that removing its last pin keeps no node from starting.
+    /// A trusted public CA, if the store has nothing else that could admit a client.
+    ///
+    /// The source `chain` also pins the node's own leaf. That pin is ignored here, because the user
+    /// means the leaf's CA. A file of only comments counts as another source, so that a node still
+    /// starts after the file's last pin was removed.
     pub(crate) fn sole_public_ca(&self, own: &[Credentials]) -> Option<&Certificate> {
         let found = self.public.first().filter(|_| !self.has_emptied_file)?;
         let is_public = |der: &CertificateDer<'_>| {
-            Certificate::parse(der).is_some_and(|one| self.public.contains(&one))
+            Certificate::parse(der).is_some_and(|parsed| self.public.contains(&parsed))
         };
         let is_implied = |der: &CertificateDer<'static>| {
             let mut chains = own.iter().map(Credentials::chain);
@@ -332,8 +336,8 @@ impl Anchors {
         &'a self,
         chain: &'a [&Certificate],
     ) -> impl Iterator<Item = &'a Certificate> {
-        let all = self.cas.iter().map(|one| &one.certificate);
-        all.filter(|ca| chain.iter().any(|one| one.names_issuer(ca)))
+        let all = self.cas.iter().map(|ca| &ca.certificate);
+        all.filter(|ca| chain.iter().any(|certificate| certificate.names_issuer(ca)))
     }
 
     /// Explains why the trusted certificate that `certificate` names as its issuer is no CA.
@@ -420,7 +424,7 @@ pub fn read_trust(source: &Source) -> Result<TrustFile, Error> {
     let below = &anchors.cas[anchors.roots.len()..];
     let has_partial_chain = anchors.pins.iter().any(|der| {
         let is_end = !below.iter().any(|ca| ca.der == *der);
-        is_end && Certificate::parse(der).is_some_and(|one| !one.is_self_issued())
+        is_end && Certificate::parse(der).is_some_and(|pin| !pin.is_self_issued())
     });
     Ok(TrustFile {
         certificates: anchors.pins.iter().map(|der| der.to_vec()).collect(),

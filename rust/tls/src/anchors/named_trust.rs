@@ -31,11 +31,13 @@ impl NamedTrust {
             return false;
         }
         let has_lost_issuer = |der: &CertificateDer<'_>| {
-            Certificate::parse(der).is_some_and(|one| {
+            Certificate::parse(der).is_some_and(|certificate| {
                 // Signatures come last, because this runs on the event loop for every connection.
-                let named = (self.cas.iter()).filter(|ca| one.names_issuer(&ca.certificate));
-                let mut removed = named.filter(|ca| !later.cas.iter().any(|it| it.is_same_as(ca)));
-                removed.any(|ca| ca.issued(der, &one, algorithms))
+                let named =
+                    (self.cas.iter()).filter(|ca| certificate.names_issuer(&ca.certificate));
+                let mut removed =
+                    named.filter(|ca| !later.cas.iter().any(|kept| kept.is_same_as(ca)));
+                removed.any(|ca| ca.issued(der, &certificate, algorithms))
             })
         };
         (self.pins.contains(leaf) && !later.pins.contains(leaf))

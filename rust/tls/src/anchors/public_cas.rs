@@ -31,7 +31,7 @@ impl PublicCas {
         roots: &'static [TrustAnchor<'static>],
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Self {
-        let issued = |by: &Ca, one: &Ca| by.issued(&one.der, &one.certificate, algorithms);
+        let issued = |by: &Ca, ca: &Ca| by.issued(&ca.der, &ca.certificate, algorithms);
         // The hash of a retired key verifies no signature. So a CA whose issuer is not in the trust
         // store counts as public if it names a retired root as its issuer.
         let is_below_retired = |ca: &Ca| {

@@ -48,11 +48,15 @@ impl Header {
             _ => return Err(MALFORMED),
         };
         let (this_update, next_update) = (time(3).ok_or(MALFORMED)?, time(4).ok_or(NO_END)?);
-        let last = fields.last().filter(|one| one.tag().is_context_specific());
+        let last = fields
+            .last()
+            .filter(|field| field.tag().is_context_specific());
         let extensions = Extensions::from_der(last.ok_or(NO_EXTENSIONS)?.value());
         let extensions = extensions.map_err(|_| MALFORMED)?;
         let extension = |id| {
-            let found = extensions.iter().find(|one| one.extn_id == id)?;
+            let found = extensions
+                .iter()
+                .find(|extension| extension.extn_id == id)?;
             Some(found.extn_value.as_bytes().to_vec())
         };
         Ok(Self {

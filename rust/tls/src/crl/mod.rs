@@ -198,10 +198,12 @@ impl Crl {
     /// the number, because a CA may count from the start again. So neither may be earlier, and one
     /// must be later: a CA may issue two lists in a second, or give all of them the same number.
     pub(crate) fn outdates(&self, other: &Self) -> bool {
-        let (own, its) = (&self.header, &other.header);
-        let by_date = (own.this_update.to_unix_duration()).cmp(&its.this_update.to_unix_duration());
-        let numbers = own.number.as_ref().zip(its.number.as_ref());
-        let by_number = numbers.map_or(Ordering::Equal, |(own, its)| own.cmp(its));
+        let date = |crl: &Self| crl.header.this_update.to_unix_duration();
+        let by_date = date(self).cmp(&date(other));
+        let by_number = match (&self.header.number, &other.header.number) {
+            (Some(own), Some(theirs)) => own.cmp(theirs),
+            _ => Ordering::Equal,
+        };
         match (by_date, by_number) {
             (Ordering::Less, _) | (_, Ordering::Less) => false,
             (Ordering::Equal, Ordering::Equal) => self.der == other.der || self.lists_all_of(other),

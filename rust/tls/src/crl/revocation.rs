@@ -23,8 +23,8 @@ pub(crate) const CRLS_OPTION: &str = "crl_paths";
 pub(crate) struct Crls {
     /// The CRLs, sorted newest first, because the first that covers a certificate must be current.
     crls: Vec<Arc<Crl>>,
-    /// Earlier CRLs that have left the sources before any outdated them. They still revoke, so that
-    /// an older CRL lifts nothing. They cover no certificate, so their expiry refuses nobody.
+    /// CRLs that were removed from the sources, but that no later CRL outdates. They still revoke,
+    /// so that a stale CRL lifts no revocation. They need not be current, so they may expire.
     retained: Vec<Arc<Crl>>,
     /// Each source, and whether it is the node's own rather than inherited.
     sources: Vec<(Source, bool)>,
@@ -56,8 +56,9 @@ impl Crls {
         algorithms: &WebPkiSupportedAlgorithms,
         in_force: Option<&Self>,
     ) -> Result<Self, Error> {
-        let own = (options.revocation_lists.iter()).map(|one| (one.clone(), true));
-        let inherited = (options.inherited_revocation_lists.iter()).map(|one| (one.clone(), false));
+        let own = (options.revocation_lists.iter()).map(|source| (source.clone(), true));
+        let inherited =
+            (options.inherited_revocation_lists.iter()).map(|source| (source.clone(), false));
         let before = Self {
             crls: in_force.map_or_else(Vec::new, |old| old.crls.clone()),
             retained: Vec::new(),
@@ -185,7 +186,7 @@ impl Crls {
     }
 
     fn with(&self, mut crls: Vec<Arc<Crl>>) -> Self {
-        crls.sort_by(|one, other| newest_first(one, other));
+        crls.sort_by(|left, right| newest_first(left, right));
         Self {
             crls,
             ..self.clone()
@@ -279,9 +280,9 @@ impl Crls {
     }
 }
 
-fn newest_first(one: &Crl, other: &Crl) -> Ordering {
+fn newest_first(left: &Crl, right: &Crl) -> Ordering {
     let end = |crl: &Crl| crl.header.next_update.to_unix_duration();
-    (other.edition(), end(other)).cmp(&(one.edition(), end(one)))
+    (right.edition(), end(right)).cmp(&(left.edition(), end(left)))
 }
 
 fn expired(crl: &Crl) -> Error {

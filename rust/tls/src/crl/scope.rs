@@ -62,7 +62,7 @@ pub(crate) fn coverage(scope: &[u8], certificate: &Certificate) -> Coverage {
 /// The URIs in a distribution point's name; `None` unless that is a well-formed full name.
 fn uris(name: AnyRef<'_>) -> Option<Vec<AnyRef<'_>>> {
     let mut names = fields(sole_field(name, POINT_NAME)?, FULL_NAME)?;
-    names.retain(|one| one.tag() == URI);
+    names.retain(|name| name.tag() == URI);
     Some(names)
 }
 

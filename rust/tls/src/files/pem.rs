@@ -94,6 +94,7 @@ pub(crate) fn first_stray(bytes: &[u8]) -> Option<(usize, Stray)> {
     // Binary data may have line breaks before its first zero, but begins with other control bytes.
     let is_binary = |line: &[u8]| line.iter().any(|byte| *byte < b'\t');
     let line = lines().find(|line| is_binary(line) || check_comment(line).is_err())?;
+    // The line is a slice of `bytes`, so its address gives its offset.
     let start = line.as_ptr().addr() - bytes.as_ptr().addr();
     let ends_line = |pair: &&[u8]| matches!(pair, [b'\n' | b'\r', _]) && *pair != b"\r\n";
     let lines_before = bytes[..=start].windows(2).filter(ends_line).count();

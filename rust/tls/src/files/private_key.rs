@@ -89,7 +89,7 @@ impl PrivateKey {
         let fields = AnyRef::from_der(inner).into_iter().flat_map(elements);
         // An RSA key begins with its version and modulus (RFC 8017 appendix A.1.2).
         let mut numbers = fields
-            .filter(|one| one.tag() == Tag::Integer)
+            .filter(|field| field.tag() == Tag::Integer)
             .map(AnyRef::value);
         match (numbers.next(), numbers.next()) {
             (Some([1]), Some(_)) => MULTI_PRIME,
@@ -166,7 +166,7 @@ fn from_der(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'sta
 fn first_element(der: &[u8]) -> Option<(Tag, &[u8])> {
     let inner = AnyRef::from_der(der)
         .ok()
-        .filter(|one| one.tag() == Tag::Sequence)?;
+        .filter(|field| field.tag() == Tag::Sequence)?;
     let first = AnyRef::decode(&mut SliceReader::new(inner.value()).ok()?).ok()?;
     Some((first.tag(), first.value()))
 }

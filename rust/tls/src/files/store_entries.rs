@@ -114,14 +114,14 @@ fn leaf_of<'a>(store: &'a Pkcs12Archive, key: &PrivateKeyBag) -> Option<&'a Cert
 fn path(store: &Pkcs12Archive, leaf: Option<&CertificateBag>) -> Vec<CertificateDer<'static>> {
     let algorithms = default_provider().signature_verification_algorithms;
     let parsed = |bag| Some((der_of(bag), Certificate::parse(bag.cert.as_der())?));
-    let issued = |by: &Certificate, (der, one): &(CertificateDer<'_>, Certificate)| {
-        one.names_issuer(by) && is_signed_by(der, by.key(), &algorithms)
+    let issued = |by: &Certificate, (der, certificate): &(CertificateDer<'_>, Certificate)| {
+        certificate.names_issuer(by) && is_signed_by(der, by.key(), &algorithms)
     };
     let mut found: Vec<_> = leaf.map(der_of).into_iter().collect();
     let mut level: Vec<_> = leaf.and_then(parsed).into_iter().collect();
     let mut rest: Vec<_> = store.certs.iter().filter_map(parsed).collect();
-    while !level.is_empty() && !level.iter().any(|one| issued(&one.1, one)) {
-        let is_issuer = |(_, by): &(_, Certificate)| level.iter().any(|one| issued(by, one));
+    while !level.is_empty() && !level.iter().any(|entry| issued(&entry.1, entry)) {
+        let is_issuer = |(_, by): &(_, Certificate)| level.iter().any(|entry| issued(by, entry));
         (level, rest) = rest.into_iter().partition(is_issuer);
         for (der, _) in &level {
             if !found.contains(der) {

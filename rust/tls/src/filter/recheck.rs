@@ -39,8 +39,8 @@ impl Filter {
         issuers.check(&leaf, &material.trust.crls)
     }
 
-    /// Whether `material` has withdrawn its trust in the peer: the peer's pin or one of its CAs has
-    /// left the files and bytes of `trust`, and its chain no longer verifies, or no longer
+    /// Whether `material` has withdrawn its trust in the peer: the peer's pin or one of its CAs was
+    /// removed from the files and bytes of `trust`, and its chain no longer verifies, or no longer
     /// authenticates it.
     ///
     /// Call it with each new material, because a CA that is added now may be removed later.

@@ -17,7 +17,7 @@ pub(crate) fn of(trust: &Trust, own: &[Credentials], now: UnixTime) -> Vec<Strin
     let lacking: Vec<_> = trust.anchors.chosen_cas().filter(lacks_crl).collect();
     let is_reported = |own: &&Credentials| {
         let mut chain = own.chain().iter().filter_map(|der| Certificate::parse(der));
-        chain.any(|one| lacking.iter().any(|ca| one.names_issuer(ca)))
+        chain.any(|certificate| lacking.iter().any(|ca| certificate.names_issuer(ca)))
     };
     let unreported = own.iter().filter(|own| !is_reported(own));
     let lockouts = unreported.filter_map(|own| lockout(trust, own, now));

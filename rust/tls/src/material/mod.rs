@@ -169,7 +169,7 @@ impl Material {
             trust,
             verifier,
             client_certificate: dialling
-                .filter(|one| !listening.iter().any(|other| Arc::ptr_eq(one, other))),
+                .filter(|own| !listening.iter().any(|other| Arc::ptr_eq(own, other))),
             server_certificate: listening,
             warnings,
             is_partial: false,

@@ -107,14 +107,15 @@ impl ClaimRules {
             let glob = Glob::parse_for(pattern, node_id, role, option);
             glob.is_ok_and(|glob| names.iter().any(|name| glob.matches(name)))
         };
-        let is_node = || entry(&self.nodes, node_id).is_some_and(|one| has(one, "", NODES_OPTION));
+        let is_node =
+            || entry(&self.nodes, node_id).is_some_and(|glob| has(glob, "", NODES_OPTION));
         if !self.nodes.is_empty() && !is_node() {
             return Err(
                 claim_error(&format!("to be node {node_id}"), names).with_remedy(NODE_REMEDY)
             );
         }
         let is_role = |role: &String| {
-            entry(&self.roles, role).is_some_and(|one| has(one, role, ROLES_OPTION))
+            entry(&self.roles, role).is_some_and(|glob| has(glob, role, ROLES_OPTION))
         };
         match roles.iter().find(|role| !is_role(role)) {
             Some(role) if self.has_rules() => {

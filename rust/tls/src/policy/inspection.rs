@@ -40,7 +40,7 @@ pub fn inspect(der: &[u8], is_leaf: bool, profile: Profile, now: u64) -> Vec<Fin
         Some(leaf) if is_leaf => of_leaf(leaf, now),
         Some(issuer) => of_issuer(issuer, now),
     };
-    let is_root = certificate.is_some_and(|one| one.is_self_issued());
+    let is_root = certificate.is_some_and(|parsed| parsed.is_self_issued());
     // Peers use their own copy of a root, or trust a CA below it. So only verifying the chain
     // against their trust shows whether a root's weakness matters.
     let is_checked = |defect: &Defect| is_leaf || (!is_root && is_weakness(defect));

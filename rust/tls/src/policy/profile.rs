@@ -115,7 +115,9 @@ pub(crate) fn check_own(
     leaf: &Certificate,
     purposes: &[Purpose],
 ) -> Result<(), Error> {
-    let results = purposes.iter().map(|one| check_leaf(profile, leaf, *one));
+    let results = purposes
+        .iter()
+        .map(|purpose| check_leaf(profile, leaf, *purpose));
     let best = results.reduce(|first, next| first.or_else(|error| next.map_err(|_| error)));
     best.unwrap_or(Ok(()))
 }
@@ -133,7 +135,7 @@ pub(crate) fn check_ca(
     }
     check_issuer(ca)?;
     ca.check_validity(presented.now)?;
-    let below = intermediates.iter().filter(|one| !one.is_self_issued());
+    let below = intermediates.iter().filter(|ca| !ca.is_self_issued());
     check_anchor(profile, ca, below.count(), presented.purpose)
 }
 

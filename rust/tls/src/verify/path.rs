@@ -79,7 +79,7 @@ impl VerifiedIssuers {
     /// The issuers on a path of trusted CAs, which begins with the leaf's issuer.
     fn of(mut path: Vec<&Arc<Ca>>) -> Self {
         let ca = path.pop().cloned();
-        let intermediates = path.iter().map(|one| one.der.clone()).collect();
+        let intermediates = path.iter().map(|ca| ca.der.clone()).collect();
         Self {
             intermediates,
             ca,
@@ -94,7 +94,7 @@ impl VerifiedIssuers {
             .iter()
             .filter_map(|der| Certificate::parse(der));
         let intermediates: Vec<_> = intermediates.collect();
-        let ca = self.ca.as_ref().map(|one| &one.certificate);
+        let ca = self.ca.as_ref().map(|ca| &ca.certificate);
         let path: Vec<_> = [leaf].into_iter().chain(&intermediates).chain(ca).collect();
         for (index, certificate) in path.iter().enumerate() {
             let own = certificate.is_self_issued().then_some(certificate);
@@ -190,7 +190,12 @@ impl Trust {
             PathError::CertExpired { .. } | PathError::CertNotValidYet { .. } => {
                 let mut all = chain.iter().copied().chain(trusted);
                 let is_same = |found: &Error| found.kind() == described.kind();
-                all.find_map(|one| one.check_validity(presented.now).err().filter(is_same))
+                all.find_map(|certificate| {
+                    certificate
+                        .check_validity(presented.now)
+                        .err()
+                        .filter(is_same)
+                })
             }
             PathError::BadDerTime => unreadable_issuer(presented),
             PathError::RequiredEkuNotFoundContext(_)
@@ -213,9 +218,11 @@ impl Trust {
         presented: &Presented<'_>,
     ) -> Option<Error> {
         let leaf = &presented.leaf;
-        let is_there = chain[1..].iter().any(|one| leaf.names_issuer(one));
-        let mut issued = chain.iter().filter(|one| !one.is_self_issued());
-        let non_issuer = issued.find_map(|one| self.anchors.non_issuer_of(one));
+        let is_there = chain[1..].iter().any(|ca| leaf.names_issuer(ca));
+        let mut issued = chain
+            .iter()
+            .filter(|certificate| !certificate.is_self_issued());
+        let non_issuer = issued.find_map(|certificate| self.anchors.non_issuer_of(certificate));
         non_issuer.or_else(|| (!is_there).then(|| missing_issuer(leaf)))
     }
 
@@ -270,7 +277,7 @@ impl Trust {
     ) -> Result<(), Error> {
         if self.public_clients == PublicClients::Refused && presented.purpose == Purpose::Client {
             let mut cas = [ca].into_iter().chain(intermediates);
-            if let Some(public) = cas.find(|one| self.anchors.public.contains(one)) {
+            if let Some(public) = cas.find(|ca| self.anchors.public.contains(ca)) {
                 return Err(public_client(public));
             }
         }
@@ -280,8 +287,11 @@ impl Trust {
     /// Whether a path through `cas` admits its client without authenticating it. The system's store
     /// counts as public, because the user has not chosen its CAs.
     fn stays_unauthenticated(&self, cas: &[&Certificate], presented: &Presented<'_>) -> bool {
-        let is_chosen =
-            |ca: &&Certificate| self.anchors.chosen_cas().any(|it| it.key() == ca.key());
+        let is_chosen = |ca: &&Certificate| {
+            self.anchors
+                .chosen_cas()
+                .any(|chosen| chosen.key() == ca.key())
+        };
         self.public_clients == PublicClients::Unauthenticated
             && presented.purpose == Purpose::Client
             && (cas.iter().any(|ca| self.anchors.public.contains(ca)) || !cas.iter().any(is_chosen))
@@ -334,9 +344,9 @@ fn check_chain_limits(intermediates: &[CertificateDer<'_>]) -> Result<(), Error>
         return too_many("its chain has more than 16 certificates");
     }
     let parsed = intermediates.iter().map(|der| Certificate::parse(der));
-    let mut names: Vec<_> = parsed.flatten().map(|one| one.subject_der()).collect();
+    let mut names: Vec<_> = parsed.flatten().map(|ca| ca.subject_der()).collect();
     names.sort_unstable();
-    let most = names.chunk_by(|one, other| one == other).map(<[_]>::len);
+    let most = names.chunk_by(|left, right| left == right).map(<[_]>::len);
     match most.max() {
         Some(count) if count > CHAIN_NAMESAKES_MAX => {
             too_many("its chain has more than 3 certificates for one name")

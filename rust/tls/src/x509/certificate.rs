@@ -132,7 +132,7 @@ impl Certificate {
         let mut extensions = self.fields().extensions()?.iter();
         Some(
             extensions
-                .find(|one| one.extn_id == id)?
+                .find(|extension| extension.extn_id == id)?
                 .extn_value
                 .as_bytes(),
         )
@@ -221,7 +221,9 @@ impl Certificate {
     /// The OIDs of the extensions that are marked critical.
     pub(crate) fn critical(&self) -> impl Iterator<Item = ObjectIdentifier> {
         let extensions = self.fields().extensions().into_iter().flatten();
-        extensions.filter(|one| one.critical).map(|one| one.extn_id)
+        extensions
+            .filter(|extension| extension.critical)
+            .map(|extension| extension.extn_id)
     }
 
     /// The base names of all permitted and excluded subtrees in the nameConstraints extension.
@@ -233,7 +235,7 @@ impl Certificate {
         all.into_iter()
             .flatten()
             .flatten()
-            .map(|one| one.base)
+            .map(|subtree| subtree.base)
             .collect()
     }
 

@@ -8,20 +8,20 @@ use x509_cert::der::{Tag, Tagged};
 use x509_cert::name::{Name, RelativeDistinguishedName};
 
 /// Whether two names differ at most in string types, letter case and insignificant spaces.
-pub(crate) fn is_same(one: &Name, other: &Name) -> bool {
-    let mut parts = one.iter_rdn().zip(other.iter_rdn());
-    one.len() == other.len() && parts.all(|(one, other)| is_same_part(one, other))
+pub(crate) fn is_same(left: &Name, right: &Name) -> bool {
+    let mut parts = left.iter_rdn().zip(right.iter_rdn());
+    left.len() == right.len() && parts.all(|(left, right)| is_same_part(left, right))
 }
 
-fn is_same_part(one: &RelativeDistinguishedName, other: &RelativeDistinguishedName) -> bool {
+fn is_same_part(left: &RelativeDistinguishedName, right: &RelativeDistinguishedName) -> bool {
     // The order of a part's attributes depends on their encodings.
-    let is_in_other = |own| other.iter().any(|its| is_same_attribute(own, its));
-    one.len() == other.len() && one.iter().all(is_in_other)
+    let is_in_other = |own| right.iter().any(|its| is_same_attribute(own, its));
+    left.len() == right.len() && left.iter().all(is_in_other)
 }
 
-fn is_same_attribute(one: &Attribute, other: &Attribute) -> bool {
-    let has_same_text = || folded(one).is_some_and(|text| Some(text) == folded(other));
-    one == other || one.oid == other.oid && has_same_text()
+fn is_same_attribute(left: &Attribute, right: &Attribute) -> bool {
+    let has_same_text = || folded(left).is_some_and(|text| Some(text) == folded(right));
+    left == right || left.oid == right.oid && has_same_text()
 }
 
 /// An attribute's text in lower case, with single spaces between words; `None` if it is not text.

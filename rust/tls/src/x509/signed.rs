@@ -35,7 +35,10 @@ pub(crate) fn is_signed_by(
 /// Whether the signature of the certificate or CRL `der` uses one of `algorithms`.
 pub(crate) fn has_supported_algorithm(der: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
     let used = parts(der).ok().and_then(|(_, used, _)| content(&used));
-    let mut known = algorithms.all.iter().map(|one| one.signature_alg_id());
+    let mut known = algorithms
+        .all
+        .iter()
+        .map(|algorithm| algorithm.signature_alg_id());
     used.is_some_and(|used| known.any(|id| id.as_ref() == used))
 }
 

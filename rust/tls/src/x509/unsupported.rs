@@ -21,8 +21,8 @@ const CONSTRAINT_REMEDY: &str =
 /// The error for the first unsupported extension in `chain` (leaf first), if any.
 pub(crate) fn of_chain(chain: &[&Certificate]) -> Option<Error> {
     let (leaf, issuers) = chain.split_first()?;
-    let critical = chain.iter().find_map(|one| critical(one));
-    critical.or_else(|| issuers.iter().find_map(|one| name_constraint(one, leaf)))
+    let critical = chain.iter().find_map(|certificate| critical(certificate));
+    critical.or_else(|| issuers.iter().find_map(|ca| name_constraint(ca, leaf)))
 }
 
 fn critical(certificate: &Certificate) -> Option<Error> {
