@@ -39,13 +39,13 @@ PASSWORD_BYTES_MAX: Final = 4096
 """The maximum length of a password in a file, in bytes."""
 
 _OWN: Final = ("certificate_chain", "private_key", "client_certificate_chain", "client_private_key")
-"""The settings of a node's own certificates and keys. Each has a twin that ends in ``_path``."""
+"""The settings of a node's own certificates and keys. Each also has a ``_path`` form."""
 
 _logger = logging.getLogger("ztransport")
 
 
 class Unstated(str):
-    """A default that equals its text, but shows that the user has not chosen it."""
+    """A default value. It equals the same string from a user, but `isinstance` tells them apart."""
 
     __slots__ = ()
 
@@ -267,19 +267,20 @@ class TLSConfig:
         return self._with(_in_force=in_force)
 
     def _used(self, *, to_dial: bool) -> Self:
-        """Return a copy that warns of a certificate for servers only if it is used to dial."""
+        """Return a copy whose `load` warns of a server-only certificate only if ``to_dial``."""
         return self._with(_dials=to_dial)
 
-    def _with(self, **private: object) -> Self:
+    def _with(self, **attributes: object) -> Self:
+        """Return a copy with these attributes, which need not be fields and are not validated."""
         other = copy.copy(self)
-        vars(other).update(private)
+        vars(other).update(attributes)
         return other
 
     def _fetch_trust(self) -> tuple[list[object], bytes | None]:
         """Return the sources of trust and their password, in a form that needs no valid key."""
         sources: list[object] = [_source("trust", item) for item in self.trust]
         if "chain" in sources:
-            sources = [one for one in sources if one != "chain"]
+            sources = [source for source in sources if source != "chain"]
             for role in ("", "client_"):  # A key store has the chain too.
                 own = self._own(f"{role}certificate_chain") or self._own(f"{role}private_key")
                 sources += [Path(own) if isinstance(own, str) else own] if own else []
@@ -294,13 +295,14 @@ class TLSConfig:
         changes = {name: wrapped(getattr(self, name), _file) for name in _OWN}
         changes["private_key_password"] = wrapped(self.private_key_password, _password_file)
         changes["trust"] = tuple(wrapped(item, _trust_file) for item in self.trust)
-        other = copy.copy(self)
-        vars(other).update(changes)
-        return other
+        return self._with(**changes)
 
 
 def for_both_sides(tls: TLSConfig | None) -> TLSConfig | None:
-    """Return the settings of a proxy, whose revocation lists are known to check dialled servers."""
+    """Return the settings of a proxy, which both listens and dials with them.
+
+    Its revocation lists check the dialled servers, so its user need not state ``client_auth``.
+    """
     return tls._with(client_auth=str(tls.client_auth)) if isinstance(tls, TLSConfig) else tls
 
 

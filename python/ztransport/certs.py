@@ -159,8 +159,8 @@ def load_authority(directory: Path) -> Authority:
         raise ValueError(f"{key}: is neither an RSA nor an ECDSA key")  # noqa: TRY004
     if loaded.public_key() != own.public_key():
         raise ValueError(f"{key}: is not the key of {certificate}; restore the matching pair")
-    extensions = (one.value for one in own.extensions)
-    if not any(isinstance(one, x509.BasicConstraints) and one.ca for one in extensions):
+    extensions = (extension.value for extension in own.extensions)
+    if not any(isinstance(value, x509.BasicConstraints) and value.ca for value in extensions):
         raise ValueError(f"{certificate}: has no CA:TRUE, so nodes would refuse what it signs")
     return Authority(own, loaded)
 

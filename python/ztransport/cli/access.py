@@ -83,7 +83,7 @@ def check(
     # This command does not know the edge's options. It assumes that the edge accepts the logins
     # that the rules or the arguments name.
     own = Logins(frozenset(filter(None, [source])), frozenset(filter(None, [issuer])))
-    logins = origins.listed(rules).joined(own)
+    logins = origins.logins_named_by(rules).joined(own)
     origins.check(file, rules, logins, enforce=True)
     table = Table(rules, logins if source else Logins())
     physical_tenant = "" if physical_tenant == zeebe.DEFAULT_PHYSICAL_TENANT else physical_tenant
@@ -97,7 +97,7 @@ def check(
         patterns = table.rules[number - 1].patterns
         fields = "; ".join(f"{key} {', '.join(items)}" for key, items in patterns.items())
         typer.echo(printable(f"allowed by rule {number}: {fields}"))
-        if caller != ANYBODY and source != "file" and origins.is_unlisted(rules[number - 1]):
+        if caller != ANYBODY and source != "file" and origins.lacks_origin(rules[number - 1]):
             typer.echo(_UNSURE, err=True)
         return
     others = " or ".join(filter(first_rule, get_args(_calls.Source)))

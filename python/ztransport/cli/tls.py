@@ -111,11 +111,11 @@ def certs_issue(
 def _check_lifetime(authority: Authority, days: int) -> None:
     """Refuse a CA that has expired, and warn if it expires before a new certificate."""
     end = authority._certificate.not_valid_after_utc
-    left = end - datetime.datetime.now(datetime.UTC)
+    remaining = end - datetime.datetime.now(datetime.UTC)
     remedy = "create a new CA with `ztransport certs init`, and add it to your nodes' trust"
-    if left <= datetime.timedelta():
+    if remaining <= datetime.timedelta():
         raise ConfigurationError(f"the CA expired on {end:%Y-%m-%d}: {remedy}")
-    if left < datetime.timedelta(days=days - 1):
+    if remaining < datetime.timedelta(days=days - 1):
         text = f"the CA expires on {end:%Y-%m-%d}, and its certificates stop working then"
         typer.echo(f"warning: {text}: {remedy}", err=True)
 

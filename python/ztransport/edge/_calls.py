@@ -164,11 +164,11 @@ It may refuse instead, by raising `Rejected` with a `ztransport.grpc.Status`.
 def chained(interceptors: Iterable[Interceptor], last: Proceed) -> Proceed:
     """Return a function that runs the interceptors in their order, and then ``last``."""
     steps = list(interceptors)
-    # A chain of this package's own interceptors is called through `_intercept`. A bound method is
-    # faster than a callable object, and those that rarely wait need no coroutine there. A program's
-    # interceptor may override `__call__`, or hide an `Access` that needs `Authentication.__call__`.
-    if all(str(getattr(one, "__module__", "")).startswith("ztransport.edge") for one in steps):
-        steps = [getattr(one, "_intercept", one) for one in steps]
+    # If all interceptors are this package's own, the chain calls their `_intercept` methods, which
+    # mostly avoid creating a coroutine. A program's interceptor needs the ordinary path: it may
+    # override `__call__`, or wrap an `Access` that reads the `LOGINS` which `__call__` sets.
+    if all(str(getattr(step, "__module__", "")).startswith("ztransport.edge") for step in steps):
+        steps = [getattr(step, "_intercept", step) for step in steps]
     for step in reversed(steps):
         last = _before(step, last)
     return last

@@ -86,7 +86,7 @@ class Logins(NamedTuple):
     issuers: frozenset[str] = frozenset()
 
     def joined(self, other: Logins) -> Logins:
-        """Return the ways of both."""
+        """Return the union of these logins and ``other``."""
         return Logins(self.sources | other.sources, self.issuers | other.issuers)
 
     def __str__(self) -> str:
@@ -96,9 +96,10 @@ class Logins(NamedTuple):
 
 
 LOGINS: Final = ContextVar("logins", default=Logins())  # noqa: B039 - immutable
-"""The logins of the running call's edge, if that has interceptors of a program.
+"""The logins of the edge that runs the current call. Set only if the program adds interceptors.
 
-From it, an `Access` learns them even inside such an interceptor, where the edge cannot see it.
+Such an interceptor may wrap an `Access`. The edge cannot find that `Access` to configure it, so the
+`Access` reads the logins here.
 """
 
 

@@ -164,12 +164,12 @@ class Front(ABC):
 
     def _admit_tenant(self, call: Call, tenant: str) -> None:
         """Raise `Rejected` unless the worker may get jobs of a tenant that its request omitted."""
-        asked = call.caller, call.method, call.resource, (tenant,), None, call.physical_tenant
-        call.check(*(partial(table.require, *asked) for table in self._tables))
+        arguments = call.caller, call.method, call.resource, (tenant,), None, call.physical_tenant
+        call.check(*(partial(table.require, *arguments) for table in self._tables))
 
     def _may_try(self, call: Call) -> bool:
-        asked = call.caller, call.method, call.physical_tenant
-        return all(table.may_try(*asked) for table in self._tables)
+        arguments = call.caller, call.method, call.physical_tenant
+        return all(table.may_try(*arguments) for table in self._tables)
 
     def _forward_allowed(self, call: Call) -> Awaitable[bytes]:
         self.node._allow_grpc_label(call.method)
@@ -215,7 +215,7 @@ class Front(ABC):
 
     @abstractmethod
     def _forward(self, call: Call) -> Awaitable[bytes]:
-        """Forward a call. The errors that its client should get must be `Error.passed_on`."""
+        """Forward a call. Its client sees an error only if that is marked by `Error.passed_on`."""
 
 
 def listener_tls(
@@ -223,7 +223,7 @@ def listener_tls(
 ) -> zt.TLSConfig | None:
     """Let clients of public CAs connect, if the access rules will check their names.
 
-    A program's own interceptors, subclasses included, might take any name for a permission.
+    A program's own interceptors, subclasses included, might treat any name as authenticated.
     """
     if type(authentication) is not Authentication or type(access) is not Access:
         return tls

@@ -30,7 +30,7 @@ def needing(remedy: str, error: Error) -> Error:
 
 
 def limit_remedy(error: LimitExceeded) -> str:
-    """Return the remedy for the limit that was exceeded. A peer names it only in the text."""
+    """Return the remedy for the limit that was exceeded. Only the error's text names the limit."""
     if "metadata" in error.cause or "HEADER_LIST_SIZE" in error.cause:
         return "Make the headers or trailers smaller"
     if "bytes" in error.cause:

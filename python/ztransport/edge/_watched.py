@@ -55,7 +55,7 @@ def reload_all() -> None:
 
 def files_of(owners: Iterable[object]) -> list[Watched[Any]]:
     """Return the files that interceptors or authenticators list as ``_watched_files``."""
-    found = (file for one in owners for file in getattr(one, "_watched_files", ()))
+    found = (file for owner in owners for file in getattr(owner, "_watched_files", ()))
     return list(dict.fromkeys(found))
 
 
@@ -71,8 +71,10 @@ async def keep_current(files: Sequence[Watched[Any]]) -> None:
     runs = None, _current_run()
 
     def changed() -> list[Watched[Any]]:
-        every = {*files, *(one for one in _every_file() if one._run in runs)}
-        return [one for one in every if one._watcher.is_due(stamps([one.path]), time.monotonic())]
+        every = {*files, *(file for file in _every_file() if file._run in runs)}
+        return [
+            file for file in every if file._watcher.is_due(stamps([file.path]), time.monotonic())
+        ]
 
     def look() -> None:  # A function, so that no variable keeps a discarded file watched.
         for file in changed():
@@ -146,4 +148,4 @@ class Watched(Generic[Content]):
 
 def _is_of_system(error: Exception) -> bool:
     """Whether a failure is not due to the file's content, as when descriptors have run out."""
-    return any(isinstance(one, OSError | MemoryError) for one in (error, error.__context__))
+    return any(isinstance(cause, OSError | MemoryError) for cause in (error, error.__context__))

@@ -169,13 +169,13 @@ class Passwords(Basic):
 
     def __init__(self, path: str | PathLike[str], *more: str | PathLike[str]) -> None:
         super().__init__()
-        for one in (path, *more):
-            check_path("path", one)
+        for file in (path, *more):
+            check_path("path", file)
         self._hash_seconds = 0.1
         self._is_hashing_decoy = False
         self._hasher = _users.hasher()
         self._paths = list(dict.fromkeys(map(Path, (path, *more))))
-        self._watched_files = [Watched(one, _users._read_all) for one in self._paths]
+        self._watched_files = [Watched(file, _users._read_all) for file in self._paths]
         self._merge()
 
     async def check(self) -> None:

@@ -61,15 +61,15 @@ class Table:
         self, caller: Caller, method: str, resource: str | None, tenant: str, physical_tenant: str
     ) -> int:
         """Return the number of the rule that allows a call, or 0."""
-        asked = _who(caller), method, resource, tenant, physical_tenant
-        if (known := self._decisions.get(asked)) is not None:
+        key = _cache_key(caller), method, resource, tenant, physical_tenant
+        if (known := self._decisions.get(key)) is not None:
             return known
         rules = self._rules_of(caller, physical_tenant).items()
-        found = next((number for number, rule in rules if rule._covers(*asked[1:])), 0)
-        if max(len(text or "") for text in asked[1:]) <= RESOURCE_LENGTH_MAX:
+        found = next((number for number, rule in rules if rule._covers(*key[1:])), 0)
+        if max(len(text or "") for text in key[1:]) <= RESOURCE_LENGTH_MAX:
             if len(self._decisions) >= DECISIONS_MAX:
                 self._decisions.clear()
-            self._decisions[asked] = found
+            self._decisions[key] = found
         return found
 
     def tenants(
@@ -85,7 +85,7 @@ class Table:
             for tenant in rule.tenants
             if rule._covers(method, resource, tenant, physical_tenant)
         }
-        return None if "*" in named else sorted(one for one in named if one and "*" not in one)
+        return None if "*" in named else sorted(name for name in named if name and "*" not in name)
 
     def described(self, numbers: Sequence[int]) -> Mapping[str, object]:
         """Return the audit log's fields for the rules that allowed a call's tenants."""
@@ -95,10 +95,10 @@ class Table:
         return fields
 
     def _rules_of(self, caller: Caller, physical_tenant: str) -> dict[int, Rule]:
-        if (grants := self._grants.get(who := _who(caller))) is None:
+        if (grants := self._grants.get(key := _cache_key(caller))) is None:
             if len(self._grants) >= DECISIONS_MAX:
                 self._grants.clear()
-            grants = self._grants[who] = self._look_up(caller)
+            grants = self._grants[key] = self._look_up(caller)
         return grants.elsewhere if physical_tenant else grants.all
 
     def _look_up(self, caller: Caller) -> _Grants:
@@ -115,15 +115,15 @@ class Table:
 
     def _candidates(self, caller: Caller) -> Iterator[int]:
         names = [("callers", ANYBODY if caller.kind == "anonymous" else caller.name)]
-        names += [(field, one) for field in MEMBERSHIPS for one in getattr(caller, field)]
+        names += [(field, name) for field in MEMBERSHIPS for name in getattr(caller, field)]
         for field, name in names:
             for start in {name[:length] for length in self._lengths}:
                 yield from self._index.get((field, start), ())
 
 
-def _who(caller: Caller) -> tuple[object, ...]:
-    # Return the cache key for a caller. `Caller` itself will not do, because its equality ignores
-    # fields that rules match, such as the groups.
+def _cache_key(caller: Caller) -> tuple[object, ...]:
+    # `Caller` itself will not do, because its equality ignores fields that rules match, such as the
+    # groups.
     return (
         type(caller),
         caller.name,

@@ -69,9 +69,9 @@ class Access:
         self._enforce = enforce
         self._file: Watched[tuple[Rule, ...]] | None = None
         self._place: object = "Access"
-        self._logins = self._last_met = Logins()
+        self._logins = self._last_seen_logins = Logins()
         self._checks: dict[str, _Check] = {}
-        """The checks that depend on the edge, which each new version of the rules gets too."""
+        """The validations that depend on the edge's settings. They run again at each reload."""
         if isinstance(rules, str | os.PathLike):
             check_path("rules", rules)
             # No reference to `self`: the file of a discarded `Access` must not stay watched.
@@ -89,7 +89,7 @@ class Access:
     def _intercept(self, call: Call, proceed: Proceed) -> Awaitable[bytes]:
         # Copy the call's fields now. A stream's permission is checked again periodically, and later
         # interceptors may have changed the call by then.
-        asked = (
+        arguments = (
             call.caller,
             call.method,
             call.resource,
@@ -97,10 +97,10 @@ class Access:
             call.denial,
             call.physical_tenant,
         )
-        call.details.update(self._decide(*asked))
+        call.details.update(self._decide(*arguments))
         if call.stream is None or self._file is None or not self._enforce:
             return proceed(call)
-        check = partial(self.require, *asked)
+        check = partial(self.require, *arguments)
         if call.is_guarded:
             call.checks += (check,)
             return proceed(call)
@@ -178,7 +178,7 @@ class Access:
         return self._current().find(caller, method, resource, tenant, physical_tenant) > 0
 
     def _anonymise_unless_named(self, call: Call) -> None:
-        """Let a client of a public CA make an anonymous call, unless a rule for the method names it.
+        """Make the call of a public CA's client anonymous, unless a rule for the method names it.
 
         Later interceptors and the upstream then get no name that they might rely on. If anonymous
         calls are refused too, the client keeps its name, so that the refusal can explain the cause.
@@ -194,17 +194,20 @@ class Access:
             return None
         return self._current().tenants(call.caller, call.method, resource, call.physical_tenant)
 
-    def _meet(self, logins: Logins) -> None:
-        """Narrow the rules to the running call's edge, if that could not announce itself."""
-        self._last_met = logins
+    def _learn_logins(self, logins: Logins) -> None:
+        """Apply the rules to the logins of the running call's edge.
+
+        The edge cannot call `_expect_logins` if a program's own interceptor wraps this object.
+        """
+        self._last_seen_logins = logins
         if (joined := logins.joined(self._logins)) != self._logins:
             self._logins, self._table = joined, Table(self._table.rules, joined)
             # The edge is running, so an ambiguous rule cannot stop its start. It matches nobody.
             self._add_check("origins", partial(origins.check, logins=joined, enforce=False))
 
     def _current(self) -> Table:
-        if (logins := LOGINS.get()) != self._last_met:
-            self._meet(logins)
+        if (logins := LOGINS.get()) != self._last_seen_logins:
+            self._learn_logins(logins)
         if self._file is not None:
             self._file.look()
             if self._file.content is not self._table.rules:

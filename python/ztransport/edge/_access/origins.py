@@ -1,4 +1,7 @@
-"""Keeps equal names apart: a rule's names count only with their origin, a source or a provider."""
+"""Decides from which origins, meaning sources and identity providers, a rule's names may come.
+
+The user ``ada`` of a users file and the ``ada`` of a token may be different people.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ _RULES_SHOWN_MAX: Final = 10
 
 
 def narrowed(rules: tuple[Rule, ...], logins: Logins) -> dict[int, frozenset[str]]:
-    """Return, by number, the sources that each ambiguous rule is left with.
+    """Return, by number, the sources to which each ambiguous rule is restricted.
 
     A rule is ambiguous if its names could come from several origins, and it lists none of those. It
     then means the users file, or nobody if it cannot mean that.
@@ -48,14 +51,14 @@ def check(place: object, rules: tuple[Rule, ...], logins: Logins, *, enforce: bo
         _logger.warning(text, place, numbers, more, _ambiguity(rules[local[0] - 1], logins))
 
 
-def listed(rules: tuple[Rule, ...]) -> Logins:
+def logins_named_by(rules: tuple[Rule, ...]) -> Logins:
     """Return the logins that the rules name, and that their edge therefore has."""
-    issuers = {one for rule in rules for one in rule.issuers or () if "*" not in one}
-    sources = {one for rule in rules for one in rule.sources if one != "*"}
+    issuers = {issuer for rule in rules for issuer in rule.issuers or () if "*" not in issuer}
+    sources = {source for rule in rules for source in rule.sources if source != "*"}
     return Logins(frozenset(sources | {"token"} if issuers else sources), frozenset(issuers))
 
 
-def is_unlisted(rule: Rule) -> bool:
+def lacks_origin(rule: Rule) -> bool:
     """Whether a rule has names, but neither ``sources`` nor ``issuers``."""
     return rule.issuers is None and not rule._lists_sources and any(_names(rule))
 
@@ -63,7 +66,7 @@ def is_unlisted(rule: Rule) -> bool:
 def _names(rule: Rule) -> Iterator[str]:
     for field in ("callers", *MEMBERSHIPS):
         if "*" not in (patterns := getattr(rule, field) or ()):
-            yield from (one for one in patterns if (field, one) != ("callers", ANYBODY))
+            yield from (name for name in patterns if (field, name) != ("callers", ANYBODY))
 
 
 def _ambiguous_origins(rule: Rule, logins: Logins) -> Logins | None:

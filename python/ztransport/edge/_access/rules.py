@@ -99,7 +99,7 @@ class Rule:
             if (value := getattr(self, name)) is None and name not in _REQUIRED:
                 continue
             object.__setattr__(self, name, patterns := as_names(name, value))
-            if denials := [one for one in patterns if one.lstrip().startswith("!")]:
+            if denials := [text for text in patterns if text.lstrip().startswith("!")]:
                 raise zt.ConfigurationError(
                     f"{name}: {denials[0]!r} denies nothing, as rules only grant: "
                     "list what is allowed"
@@ -126,7 +126,7 @@ class Rule:
 
     @property
     def _lists_sources(self) -> bool:
-        return not any(isinstance(one, _Omitted) for one in self.sources)
+        return not any(isinstance(source, _Omitted) for source in self.sources)
 
     @property
     def _has_tenants(self) -> bool:
@@ -151,7 +151,7 @@ class Rule:
             physical_tenant or zeebe.DEFAULT_PHYSICAL_TENANT, self.physical_tenants
         ):
             return False
-        if not any(_is_call(one, method) for one in self.calls):
+        if not any(_is_call(pattern, method) for pattern in self.calls):
             return False
         may_be_unknown = self.unknown_jobs and method in _JOB_METHODS
         return resource is None or all(
@@ -167,7 +167,7 @@ class Rule:
             return False
         for name in MEMBERSHIPS:
             patterns, own = getattr(self, name), getattr(caller, name)
-            if patterns is not None and not any(_matches_any(one, patterns) for one in own):
+            if patterns is not None and not any(_matches_any(held, patterns) for held in own):
                 return False
         names = ("*",) if self.callers is None else self.callers
         if caller.kind == "anonymous":
@@ -182,10 +182,10 @@ def _rule_warnings(rule: Rule) -> Iterator[str]:
     for name, patterns in rule.patterns.items():
         if not patterns:
             yield f"{name} is empty, so the rule can never match"
-        for one in patterns:
-            is_list = "," in one and name != "groups"  # a group name may be an LDAP DN
-            if not one or one != one.strip() or is_list or (name == "scopes" and " " in one):
-                yield f"{name}: {one!r} is compared literally: check it for spaces and commas"
+        for text in patterns:
+            is_list = "," in text and name != "groups"  # a group name may be an LDAP DN
+            if not text or text != text.strip() or is_list or (name == "scopes" and " " in text):
+                yield f"{name}: {text!r} is compared literally: check it for spaces and commas"
     yield from _origin_warnings(rule)
     if rule.unknown_jobs:
         yield from _unknown_jobs_warnings(rule)
@@ -275,13 +275,13 @@ def warn_of_missing_logins(place: object, rules: tuple[Rule, ...], logins: Login
 
 
 def _unmatched(rule: Rule, logins: Logins) -> Iterator[tuple[str, str]]:
-    for one in rule.issuers or ():
-        if not any(_matches(issuer, one) for issuer in logins.issuers):
-            yield "issuers", one
-    yield from (("sources", one) for one in rule.sources if one not in (*logins.sources, "*"))
+    for pattern in rule.issuers or ():
+        if not any(_matches(issuer, pattern) for issuer in logins.issuers):
+            yield "issuers", pattern
+    yield from (("sources", name) for name in rule.sources if name not in (*logins.sources, "*"))
     for name in MEMBERSHIPS:
         if not logins.issuers and not (name == "groups" and "directory" in logins.sources):
-            yield from ((name, one) for one in getattr(rule, name) or ())
+            yield from ((name, pattern) for pattern in getattr(rule, name) or ())
 
 
 def warn(place: object, rules: tuple[Rule, ...]) -> None:

@@ -84,7 +84,7 @@ def _of_dial(error: errors.Error, tls: TLSConfig | None) -> str:
 def _trusting_another(tls: TLSConfig) -> Iterator[str]:
     """Yield the options that add a CA. With the first, the listener's certificate is not sent."""
     yield with_another(
-        "--upstream-trust", (_path(one, "OLD-CA.pem") for one in tls.trust), "CA.pem"
+        "--upstream-trust", (_path(source, "OLD-CA.pem") for source in tls.trust), "CA.pem"
     )
     prefix = "client_" if tls.client_private_key_path or tls.client_private_key else ""
     for name in ("certificate_chain", "private_key"):

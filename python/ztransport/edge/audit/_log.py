@@ -328,7 +328,9 @@ class AuditLog:
             details.setdefault("reason", error.text)
         # Drop list fields, so that unauthorized callers cannot make the log write long lines.
         if result == "DENIED":
-            details = {name: one for name, one in details.items() if not isinstance(one, list)}
+            details = {
+                name: value for name, value in details.items() if not isinstance(value, list)
+            }
         body = audit_fields(call, result, status.name, first, details)
         was_allowed = "rule" in details and result != "DENIED"
         if was_started or was_allowed or self._admits(call, body):

@@ -9,23 +9,12 @@ Each authenticator handles one kind of credentials, and the first one that accep
 the caller. A call without any stays anonymous, and a later interceptor decides about it.
 """
 
-from ztransport.edge.authentication._interceptor import (
-    FORWARDED_FOR,
-    RECENT_MAX,
-    Authentication,
-    Authenticator,
-    Certificates,
-    ClientCertificate,
-    Proven,
-    Proxy,
-    Remembered,
-    Shown,
-    refused,
-)
+from ztransport.edge._credentials import ClientCertificate, Proven, Remembered, Shown, refused
+from ztransport.edge.authentication._interceptor import Authentication, Authenticator, Certificates
+from ztransport.edge.authentication._proxy import FORWARDED_FOR, Proxy
 
 __all__ = [
     "FORWARDED_FOR",
-    "RECENT_MAX",
     "Authentication",
     "Authenticator",
     "Certificates",

@@ -18,7 +18,7 @@ _NAME_LENGTH_MAX: Final = 128
 """Limits of the cached header names, which clients choose."""
 
 _FROM_PROXY: Final = ("x-forwarded-host", "x-forwarded-proto", "x-forwarded-port")
-"""What only a trusted proxy knows: the address that the client has dialled."""
+"""The headers with the address that the client has dialled. Only a trusted proxy may send them."""
 
 
 def matcher(patterns: Iterable[str]) -> Callable[[str], object]:
@@ -36,7 +36,7 @@ _describes_client: Final = matcher(
 
 
 _ordinary: Final[set[str]] = set()
-"""Names that have passed `_describes_client`. Most calls have only these, and need no matching."""
+"""A cache of header names that do not describe the client. Most calls have no other names."""
 
 
 class _Claim(bytes):
@@ -65,7 +65,7 @@ def mark_claims(metadata: dict[str, bytes]) -> dict[str, bytes]:
 
 
 def drop_claims(call: Call) -> None:
-    """Remove the client's identity headers. ``x-forwarded-for`` gets the address that is known.
+    """Remove the client's identity headers, and put its real address into ``x-forwarded-for``.
 
     A value that the edge's authentication has written is not the client's, and stays.
     """

@@ -1,4 +1,4 @@
-"""Logs the credentials that leave a caller anonymous, since its refusal cannot name the cause."""
+"""Logs credentials that the edge has ignored, since the caller's error cannot name the cause."""
 
 from __future__ import annotations
 

@@ -7,17 +7,9 @@ import math
 import re
 import time
 from collections import Counter
-from collections.abc import Awaitable, Iterable
-from typing import (
-    TYPE_CHECKING,
-    Any,
-    Final,
-    NamedTuple,
-    Protocol,
-    cast,
-    get_args,
-    runtime_checkable,
-)
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, get_args, runtime_checkable
 from weakref import WeakKeyDictionary
 
 import trio
@@ -35,7 +27,6 @@ from ztransport.edge._credentials import (
     Logins,
     NoKeys,
     Proven,
-    Remembered,
     Shown,
     refused,
     thumbprint_of,
@@ -52,21 +43,7 @@ from ztransport.grpc import Status
 if TYPE_CHECKING:
     from ztransport.edge.authentication._provider import Provider
 
-__all__ = [
-    "FORWARDED_FOR",
-    "RECENT_MAX",
-    "Authentication",
-    "Authenticator",
-    "Certificates",
-    "ClientCertificate",
-    "Proven",
-    "Proxy",
-    "Remembered",
-    "Shown",
-    "refused",
-]
-
-RECENT_MAX: Final = 16
+_RECENT_MAX: Final = 16
 """Limit of the accepted ``authorization`` headers that are cached per connection."""
 
 _OWN_SOURCE: Final = "the program's own authenticator"
@@ -125,36 +102,39 @@ class Authentication:
         check_several("authenticators", authenticators)
         check_several("proxies", proxies)
         self._authenticators = tuple(authenticators)
-        self._files = [one for one in self._authenticators if isinstance(one, _HasUsers)]
+        self._files: list[_HasUsers] = self._select(lambda given: isinstance(given, _HasUsers))
         self._proxies = tuple(proxies)
         self._proxy_headers = {header for proxy in self._proxies for header in proxy.headers}
         addresses = {proxy.address_header for proxy in self._proxies} - {"", FORWARDED_FOR}
-        self._custom_headers = self._proxy_headers | addresses
-        self._is_like_custom = matcher(map(re.escape, self._custom_headers))
+        self._configured_headers = self._proxy_headers | addresses
+        self._resembles_proxy_header = matcher(map(re.escape, self._configured_headers))
         # Cache results per connection only if all authenticators are this package's own. A user's
         # class may decide differently for the same header later, without signalling an expiry or
         # revocation.
-        self._may_reuse = all("_is_reusable" in vars(type(one)) for one in self._authenticators)
+        kinds = set(map(type, self._authenticators))
+        self._may_reuse = all("_is_reusable" in vars(kind) for kind in kinds)
         self._connections: WeakKeyDictionary[zt.Peer, _Connection] = WeakKeyDictionary()
         self._watched_files = _watched.files_of(self._authenticators)
-        found: list[Any] = [one for one in self._authenticators if _is_from("tokens", one)]
-        self._providers: list[Provider] = [one._provider for one in found]
+        found = self._select(partial(_is_from, "tokens"))
+        self._providers: list[Provider] = [tokens._provider for tokens in found]
         counts = Counter(provider.issuer for provider in self._providers)
-        self._alternatives = [one for one in found if counts[one._provider.issuer] > 1]
+        self._alternatives = [tokens for tokens in found if counts[tokens._provider.issuer] > 1]
         """The `Tokens` that share their issuer with another, which may accept what one refuses."""
-        self._directories = [
-            cast("Monitored", one) for one in self._authenticators if _is_from("directory", one)
-        ]
+        self._directories: list[Monitored] = self._select(partial(_is_from, "directory"))
         self._foreign = ForeignTokens()
         self._ignored = IgnoredCredentials(self._proxies)
         self._logins = self._find_logins()
-        self._reads_certificates = any(type(one) is Certificates for one in self._authenticators)
+        self._reads_certificates = Certificates in kinds
+
+    def _select(self, is_wanted: Callable[[Authenticator], bool]) -> list[Any]:
+        return list(filter(is_wanted, self._authenticators))
 
     @property
     def problem(self) -> str:
         """The reason why nobody can log in; empty once any provider or directory has answered."""
-        issuers = [one.issuer for one in self._providers if not one.has_had_keys]
-        urls = [one._outages.url for one in self._directories if not one._outages.has_answered]
+        issuers = [provider.issuer for provider in self._providers if not provider.has_had_keys]
+        outages = (directory._outages for directory in self._directories)
+        urls = [outage.url for outage in outages if not outage.has_answered]
         if len(issuers) + len(urls) < len(self._authenticators) or self._has_naming_proxy():
             return ""
         reasons = [f"the directory {url} has not answered yet" for url in urls]
@@ -167,10 +147,11 @@ class Authentication:
 
     def _find_logins(self) -> Logins:
         """Return the ways to log in. A program's own authenticators count as one more."""
-        named = (getattr(one, "source", None) for one in self._authenticators)
-        sources = {str(one) if one in get_args(Source) else _OWN_SOURCE for one in named}
+        named = (getattr(authenticator, "source", None) for authenticator in self._authenticators)
+        sources = {str(name) if name in get_args(Source) else _OWN_SOURCE for name in named}
         sources |= {"proxy"} if self._has_naming_proxy() else set()
-        return Logins(frozenset(sources), frozenset(one.issuer for one in self._providers))
+        issuers = {provider.issuer for provider in self._providers}
+        return Logins(frozenset(sources), frozenset(issuers))
 
     async def check(self) -> None:
         """Check every authenticator; see `Authenticator.check`.
@@ -185,8 +166,8 @@ class Authentication:
                 errors.append(error)
         if errors and self.problem and not self._directories:
             raise errors[0]
-        for one in errors:
-            _logger.warning("%s. Its tokens are refused until it serves its keys", one)
+        for failure in errors:
+            _logger.warning("%s. Its tokens are refused until it serves its keys", failure)
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Set the caller and continue the call, or raise `Rejected`."""
@@ -218,7 +199,9 @@ class Authentication:
             if reported := proxy._address(call.metadata):
                 call.details["client_address"] = reported
                 call.metadata[FORWARDED_FOR] = reported.encode()
-        for name in [*filter(self._is_like_custom, call.metadata)] if self._custom_headers else ():
+        if not self._configured_headers:
+            return
+        for name in [*filter(self._resembles_proxy_header, call.metadata)]:
             if proxy is None and name in self._proxy_headers:
                 self._ignored.header(name, connection.host.strip("[]"))
             if proxy is None or name not in (*proxy.headers, proxy.address_header):
@@ -237,7 +220,7 @@ class Authentication:
             raise
         call.caller = proven.caller
         if self._may_reuse and not (connection.proxy and connection.proxy.headers):
-            if len(connection.recent) >= RECENT_MAX:
+            if len(connection.recent) >= _RECENT_MAX:
                 connection.recent.clear()
             connection.recent[shown.authorization] = shown, proven
         if call.stream is not None:
@@ -301,13 +284,13 @@ class Authentication:
         if refusals:
             raise _combined(refusals)
         if shown.authorization:
-            accepted = ", ".join(one.accepts for one in self._authenticators) or "none"
+            accepted = ", ".join(given.accepts for given in self._authenticators) or "none"
             issuer = self._foreign.explain(shown.authorization, accepted)
             raise refused(
                 "the credentials in the authorization header are invalid, or of a kind that is not "
                 f"accepted{issuer}; accepted here: {accepted}"
             )
-        if shown.certificate and any(isinstance(one, Certificates) for one in self._authenticators):
+        if shown.certificate and self._select(lambda given: isinstance(given, Certificates)):
             self._ignored.certificate(shown.certificate.thumbprint, shown.host)
         return _NOBODY
 
@@ -336,7 +319,7 @@ class Authentication:
         if tls is not None and tls.identity is not None and tls.certificate is not None:
             end = tls.certificate_not_after.timestamp() if tls.certificate_not_after else math.inf
             certificate = ClientCertificate(tls.identity, thumbprint_of(tls.certificate), end)
-        proxies = (one for one in self._proxies if one.is_at(peer.address or "", certificate))
+        proxies = (proxy for proxy in self._proxies if proxy.is_at(peer.address or "", certificate))
         host = (peer.address or "").rpartition(":")[0]
         public = _public_certificate(peer)
         return _Connection(certificate, public, next(proxies, None), trio.Lock(), host, {})
@@ -366,14 +349,15 @@ def _check_expiry(connection: _Connection, shown: Shown) -> None:
 
 def _is_from(module: str, authenticator: Authenticator) -> bool:
     # Not `isinstance`: importing `Tokens` or `Directory` would slow the start of edges without one.
-    return any(one.__module__ == f"ztransport.edge.{module}" for one in type(authenticator).__mro__)
+    bases = type(authenticator).__mro__
+    return any(base.__module__ == f"ztransport.edge.{module}" for base in bases)
 
 
 def _combined(refusals: list[Rejected]) -> zt.Error:
     """Return one error for several: a temporary one if there is any, since a retry may succeed."""
-    temporary = (one for one in refusals if one.code != Status.UNAUTHENTICATED)
-    joined = refused("; or ".join(dict.fromkeys(one.text for one in refusals)))
-    remedy = next(filter(None, (one._operator_remedy for one in refusals)), "")
+    temporary = (error for error in refusals if error.code != Status.UNAUTHENTICATED)
+    joined = refused("; or ".join(dict.fromkeys(error.text for error in refusals)))
+    remedy = next(filter(None, (error._operator_remedy for error in refusals)), "")
     return next(temporary, needing(remedy, joined))
 
 

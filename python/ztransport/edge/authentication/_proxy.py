@@ -152,7 +152,7 @@ def _last_hop(header: bytes, proxies: tuple[str, ...]) -> str:
     That is the rightmost address that is not a trusted proxy's. Clients can forge those to its
     left.
     """
-    networks, found = [one for one in map(_network, proxies) if one is not None], ""
+    networks, found = [network for network in map(_network, proxies) if network is not None], ""
     for hop in reversed(header.decode("latin-1").split(",")):
         with_port = re.fullmatch(r"\[(.*)\](?::\d+)?|([\d.]+):\d+", hop := hop.strip())
         try:

@@ -80,7 +80,7 @@ class Issuer:
 
     def jwks(self) -> dict[str, object]:
         """Return the public keys."""
-        return {"keys": [keys.public(one) for one in keys.accepted(self._keys(), self._clock())]}
+        return {"keys": [keys.public(key) for key in keys.accepted(self._keys(), self._clock())]}
 
     def issue(self, name: str, issuer: str, *, version: str = "") -> tuple[str, dict[str, Any]]:
         """Return a token for a client that has authenticated, and its claims.
@@ -124,7 +124,7 @@ class Issuer:
 
     def _key(self, name: object) -> ECKey | None:
         found = keys.accepted(self._keys(), self._clock())
-        return next((one.key for one in found if one.key.kid == name), None)
+        return next((signing.key for signing in found if signing.key.kid == name), None)
 
     def _verify(self, text: bytes) -> Proven | None:
         try:
@@ -138,12 +138,12 @@ class Issuer:
         # `iss` is not checked: edges that share the key may have different URLs.
         if claims["aud"] != self._audience:
             raise refused(f"the token is not for this edge, whose audience is {self._audience!r}")
-        if (left := claims["exp"] + self._leeway - self._clock()) <= 0:
+        if (remaining := claims["exp"] + self._leeway - self._clock()) <= 0:
             raise refused(EXPIRED)
         name = claims["client_id"]
         caller = Caller(name, "client", "token", "file", name, name)
         is_revoked = self._revocation(name, claims[_SECRET_VERSION], key.kid)
-        return Proven(caller, trio.current_time() + left, is_revoked=is_revoked)
+        return Proven(caller, trio.current_time() + remaining, is_revoked=is_revoked)
 
     def _revocation(self, name: str, version: str, key_name: object) -> Callable[[], bool]:
         checked: object = None

@@ -51,7 +51,7 @@ class SigningKey(NamedTuple):
 
 def signing(keys: Sequence[SigningKey], now: float) -> ECKey:
     """Return the key that signs now."""
-    return next((one for one in reversed(keys) if one.start <= now), keys[0]).key
+    return next((key for key in reversed(keys) if key.start <= now), keys[0]).key
 
 
 def accepted(keys: Sequence[SigningKey], now: float) -> list[SigningKey]:
@@ -65,9 +65,9 @@ def read(path: Path) -> list[SigningKey]:
     listed = parse_json(path, read_bytes(path, remedy), remedy).get("keys")
     if not isinstance(listed, list) or not listed:
         raise ConfigurationError(f'{path}: has no list "keys" with a key in it; {remedy}')
-    keys = [_key(f"{path}, key {number}", one, remedy) for number, one in enumerate(listed, 1)]
+    keys = [_key(f"{path}, key {number}", entry, remedy) for number, entry in enumerate(listed, 1)]
     _check_mode(path)
-    return sorted(keys, key=lambda one: one.start)
+    return sorted(keys, key=lambda signing: signing.start)
 
 
 def _check_mode(path: Path) -> None:
@@ -133,10 +133,12 @@ def _new(start: float) -> SigningKey:
 
 
 def _write(path: Path, keys: Sequence[SigningKey]) -> None:
-    listed = [{**one.key.as_dict(private=True), _START: one.start} for one in keys]
+    listed = [{**signing.key.as_dict(private=True), _START: signing.start} for signing in keys]
     replace(path, json.dumps({"keys": listed}, indent=2) + "\n")
 
 
-def public(one: SigningKey) -> dict[str, object]:
+def public(signing: SigningKey) -> dict[str, object]:
     """Return the public part of a signing key, as a JSON Web Key."""
-    return {name: value for name, value in one.key.as_dict(private=False).items() if name != _START}
+    return {
+        name: value for name, value in signing.key.as_dict(private=False).items() if name != _START
+    }

@@ -130,7 +130,7 @@ class TokenEndpoint:
     async def _token(self, request: Request) -> Response:
         headers = {name.decode(): value for name, value in request.headers.items()}
         call = Call(OPERATION, request.body, headers, cast("zt.Peer", _Client(request.address)))
-        proxy = next((one for one in self._proxies if one.is_at(request.address, None)), None)
+        proxy = next((proxy for proxy in self._proxies if proxy.is_at(request.address, None)), None)
         if proxy is not None and (address := proxy._address(headers)):
             call.details["client_address"] = address
         try:

@@ -100,7 +100,7 @@ def _in_tenant(subject: Subject, *tenants: str) -> Subject:
         raise error_reply(Status.INVALID_ARGUMENT, f"name at most {TENANTS_MAX} tenants")
     if any(tenants):
         subject.details["tenant"] = ",".join(tenants)
-    subject.tenants = tuple(one or DEFAULT_TENANT for one in tenants) or (DEFAULT_TENANT,)
+    subject.tenants = tuple(name or DEFAULT_TENANT for name in tenants) or (DEFAULT_TENANT,)
     return subject
 
 

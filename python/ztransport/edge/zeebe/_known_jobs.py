@@ -56,7 +56,7 @@ class KnownJobs:
         """Cache a job, replacing any with the same key and physical tenant."""
         job = Job(sys.intern(job_type), (sys.intern(tenant),) if tenant else (), physical_tenant)
         others = [
-            one for one in self._active.pop(key, ()) if one.physical_tenant != physical_tenant
+            old for old in self._active.pop(key, ()) if old.physical_tenant != physical_tenant
         ]
         self._active[key] = (job, *others[:SHARING_MAX])
         if len(self._active) > ACTIVE_MAX:

@@ -40,7 +40,7 @@ def _decision(reply: Any) -> dict[str, object]:
 
 
 def _conditional(reply: Any) -> dict[str, object]:
-    started = [str(one.processInstanceKey) for one in reply.processInstances]
+    started = [str(instance.processInstanceKey) for instance in reply.processInstances]
     return {"result_key": str(reply.conditionalEvaluationKey), "instance_keys": started}
 
 
@@ -64,7 +64,9 @@ def _resources(reply: Any) -> dict[str, object]:
 
 
 def _processes(reply: Any) -> dict[str, object]:
-    return _key(reply) | {"definitions": [_definition("process", one) for one in reply.processes]}
+    return _key(reply) | {
+        "definitions": [_definition("process", process) for process in reply.processes]
+    }
 
 
 _READERS: Final[dict[str, tuple[Any, Callable[[Any], dict[str, object]]]]] = {
