@@ -144,3 +144,12 @@ def test_tls_check_fails_for_stray_bytes_in_a_trust_file(authority, file, tmp_pa
     for arguments in [file], [chain, "--trust", file], [chain, key, "--trust", file]:
         done = ztransport("tls", "check", *arguments)
         assert done.returncode == done.stdout.count(f"error   {file}: line") == bool(appended)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("appended", [b"", NEW.der], ids=["nothing", "DER"])
+def test_tls_check_accepts_a_file_of_comments_unless_it_has_stray_bytes(file, appended):
+    file.write_bytes(b"# partners\n" + appended)
+    done = ztransport("tls", "check", file)
+    assert "trusts nobody" in done.stdout
+    assert done.returncode == done.stdout.count(f"error   {file}: line 2") == bool(appended)
