@@ -17,7 +17,7 @@ from tests.support.waiting import until
 from ztransport._broker.wire import Block
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
-from ztransport.topics._holds import HoldTime
+from ztransport.topics._backpressure import HoldTime
 
 BILLING = {"orders": ["billing"]}
 

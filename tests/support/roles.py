@@ -11,7 +11,7 @@ from ztransport.broker import OFFSET, Broker, open_broker
 from ztransport.gateway import Gateway, open_gateway
 from ztransport.pubsub import Subscriber
 from ztransport.topics import Topics
-from ztransport.topics._holds import HoldTime
+from ztransport.topics._backpressure import HoldTime
 
 CLUSTER = "tests"
 LOOPBACK = "127.0.0.1:0"

@@ -25,7 +25,7 @@ from ztransport.broker._leftovers import Leftovers
 from ztransport.broker._misrouting import Misrouting
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.topics import Partition, Subscription, Topics
-from ztransport.topics._holds import HoldTime
+from ztransport.topics._backpressure import HoldTime
 from ztransport.topics._queues import MEMORY_FULL
 
 CREDIT_TIMEOUT_SECONDS: Final = 5.0

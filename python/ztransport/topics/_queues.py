@@ -25,12 +25,12 @@ from ztransport._broker.wire import Block
 from ztransport._errors import error_reply
 from ztransport._public import public
 from ztransport.topics import _declarations, _memory
+from ztransport.topics._backpressure import Holds, HoldTime
 from ztransport.topics._budget import Budget
+from ztransport.topics._cursors import Places
 from ztransport.topics._history import History
-from ztransport.topics._holds import Holds, HoldTime
 from ztransport.topics._losses import Losses
 from ztransport.topics._memory import MESSAGE_OVERHEAD
-from ztransport.topics._places import Places
 from ztransport.topics._reports import HELD_BYTES_MAX, Reports, report_unseen
 from ztransport.topics._subscription import Subscription
 from ztransport.topics._timers import Timers

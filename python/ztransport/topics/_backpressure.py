@@ -19,7 +19,7 @@ import math
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
-from ztransport.topics._places import Places
+from ztransport.topics._cursors import Places
 from ztransport.topics._subscription import Subscription
 
 IMPATIENCE_SECONDS: Final = 600.0
