@@ -8,16 +8,18 @@ from prometheus_client import CollectorRegistry
 
 from tests.support import roles
 from tests.support.waiting import until
-from ztransport._broker.wire import Block
+from ztransport._broker.wire import ReaderId
 from ztransport.metrics import Collector
 from ztransport.pubsub import subscribe
 from ztransport.topics import Topics
+from ztransport.topics._partition import queue_of
+from ztransport.topics._topics import table_of
 
 FIVE = [b"%d" % number for number in range(5)]
 
 
 def reading(partition, process, name="billing"):
-    return partition._subscribe(name, math.inf, None, process, Block(process, 1, (1,)))
+    return queue_of(partition).subscribe(name, math.inf, None, process, ReaderId(process, 1, (1,)))
 
 
 def gauges(broker):
@@ -72,7 +74,7 @@ def test_two_processes_that_keep_sharing_a_name_are_logged_once(caplog):
             for process in (b"one", b"two"):
                 stack.enter_context(reading(topics.partition(topic, {}), process))
         for _ in range(6):
-            topics._tidy()
+            table_of(topics).tidy()
             counts.append(caplog.text.count("2 processes have been subscribed as 'billing'"))
     assert counts == [0, 0, 0, 1, 1, 1]
 
@@ -88,7 +90,7 @@ def test_short_overlaps_and_two_readers_of_one_process_are_no_shared_name(caplog
         for process in (b"a", b"b", b"a"):
             with reading(partition, process):
                 for _ in range(3):
-                    topics._tidy()
+                    table_of(topics).tidy()
     assert caplog.messages == []
 
 

@@ -8,6 +8,7 @@ from tests.support.servers import PLAINTEXT, running_server
 from tests.support.tls import config
 from tests.support.waiting import until
 from ztransport.pubsub import publish, subscribe
+from ztransport.topics._partition import queue_of
 
 BOUND_IDS = {"node_identities": {"*": "{node_id}.example"}}
 
@@ -44,7 +45,7 @@ async def test_subscribers_behind_two_gateways_have_their_own_places():
                 pass
         (queue,) = broker.topics
         await until(lambda: not queue.subscribers_count)
-        assert set(queue._places.awaited()) == {"billing", "audit"}
+        assert set(queue_of(queue).cursors.awaited()) == {"billing", "audit"}
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from tests.support.waiting import until
 from ztransport.pubsub import publish, subscribe
 from ztransport.pubsub._lanes.groups import _lanes
 from ztransport.topics import Topics
+from ztransport.topics._topics import table_of
 
 SETTINGS = {"cluster": roles.CLUSTER, "node_id": "shop", "tls": None, "drain_timeout": 0}
 
@@ -109,7 +110,7 @@ async def test_a_subscriber_fails_over_without_a_duplicate_a_loss_or_a_gap(side,
         deployed() as (broker, group, hops),
         subscribe(group, "jobs", partition=partition, on_gap=pytest.fail) as jobs,
     ):
-        broker.topics._tidy()
+        table_of(broker.topics).tidy()
         queue = broker.topics.partition(b"jobs", {})
         queue.append([b"0", b"1", b"2"])
         got = await roles.take(jobs, 2)

@@ -10,6 +10,7 @@ from tests.support.waiting import until
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 from ztransport.topics._losses import Losses
+from ztransport.topics._topics import table_of
 
 any_partitions = pytest.mark.parametrize("partitions", [1, 3])
 
@@ -23,7 +24,7 @@ def short_pauses(monkeypatch):
 async def served(partitions=1, **settings):
     topics = Topics(partitions=partitions, queue_messages_max=2)
     async with roles.served(topics, subscriber_hold=0, drain_timeout=0, **settings) as opened:
-        topics._tidy()
+        table_of(topics).tidy()
         yield opened
 
 

@@ -12,6 +12,7 @@ from tests.support.waiting import until
 from ztransport._broker import layouts
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
+from ztransport.topics._partition import queue_of
 
 SETTINGS = {"cluster": roles.CLUSTER, "node_id": "shop", "tls": None, "drain_timeout": 0}
 
@@ -141,7 +142,7 @@ async def test_partitions_are_spread_over_the_gateways_and_return_to_the_same_on
 
 async def test_a_subscription_through_a_group_identifies_its_process():
     async with served(topics := Topics()) as (_, _, group), subscribe(group, "jobs"):
-        processes = topics.partition(b"jobs", {})._places.connected_processes()
+        processes = queue_of(topics.partition(b"jobs", {})).cursors.connected_processes()
         assert processes == {("shop", group._pool.node._node_token)}
 
 
@@ -179,11 +180,11 @@ async def test_a_drained_node_stops_retrying():
 
 
 async def test_a_gateway_that_begins_to_disagree_is_logged_once(caplog):
-    async with roles.served() as (broker, one), roles.client(broker.node.address) as two:
-        await layouts._announce(one, layouts.Layout(1, 0, ("a", "b", "")))
+    async with roles.served() as (broker, first), roles.client(broker.node.address) as other:
+        await layouts._announce(first, layouts.Layout(1, 0, ("a", "b", "")), b"token", print)
         counts = []
         for second in ("", "c", "c"):
-            await layouts._announce(two, layouts.Layout(1, 0, ("a", second, "")))
+            await layouts._announce(other, layouts.Layout(1, 0, ("a", second, "")), b"token", print)
             counts.append(caplog.text.count("['a', 'c', 'unreachable']"))
     assert counts == [0, 1, 1]
 

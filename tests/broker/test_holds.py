@@ -14,10 +14,12 @@ from tests.support import roles
 from tests.support.names import named_stream
 from tests.support.servers import PLAINTEXT, running_server
 from tests.support.waiting import until
-from ztransport._broker.wire import Block
+from ztransport._broker.wire import ReaderId
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 from ztransport.topics._backpressure import HoldTime
+from ztransport.topics._partition import queue_of
+from ztransport.topics._topics import table_of
 
 BILLING = {"orders": ["billing"]}
 
@@ -29,7 +31,7 @@ def clock():
 
 def held(clock, seconds=20, **settings):
     topics = Topics(**{"queue_messages_max": 3, **settings})
-    topics._set_hold(HoldTime(seconds, lambda: clock.now))
+    table_of(topics).set_hold(HoldTime(seconds, lambda: clock.now))
     return topics
 
 
@@ -72,7 +74,7 @@ def test_held_places_neither_make_way_for_subscribers_nor_grow_without_bound(clo
     for name in "abc":
         visit(topics, name)
     with queue.subscribe(), queue.subscribe():
-        assert set(queue._places.awaited()) == {"b", "c"}
+        assert set(queue_of(queue).cursors.awaited()) == {"b", "c"}
 
 
 @pytest.mark.parametrize("subscribers", [None, BILLING])
@@ -168,7 +170,9 @@ def test_a_declared_name_that_has_unsubscribed_holds_only_like_one_that_never_ca
 
 def test_the_old_process_of_a_deploy_holds_up_nobody(clock):
     def reading(process):
-        return queue._subscribe("billing", math.inf, None, process, Block(process, 1, (1,)))
+        return queue_of(queue).subscribe(
+            "billing", math.inf, None, process, ReaderId(process, 1, (1,))
+        )
 
     visit(topics := held(clock, subscribers=BILLING), "billing")
     queue = topics.partition(b"orders", {})

@@ -14,6 +14,8 @@ from tests.support.waiting import until
 from ztransport._broker import wire
 from ztransport.pubsub import _source, subscribe
 from ztransport.topics import Topics
+from ztransport.topics._partition import queue_of
+from ztransport.topics._topics import table_of
 
 pytestmark = pytest.mark.default_timeouts
 both_kinds = pytest.mark.parametrize("partition", [0, "all"])
@@ -24,7 +26,8 @@ def clock(monkeypatch):
     """The clock that times starts and the consumption of messages. Only the test advances it."""
     stopped = SimpleNamespace(now=0.0, monotonic=lambda: stopped.now)
     monkeypatch.setattr(_source, "time", stopped)
-    monkeypatch.setattr("ztransport.topics._queues.time", stopped)
+    monkeypatch.setattr("ztransport.topics._queue.time", stopped)
+    monkeypatch.setattr("ztransport.broker._gaps.time", stopped)
     monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
     monkeypatch.setattr("ztransport.gateway._server.REDIAL_SECONDS", 0.02)
     return stopped
@@ -67,7 +70,7 @@ async def test_after_an_outage_a_new_broker_delivers_and_an_old_one_causes_a_gap
         roles.client(link.address if is_direct else gateway.node.address) as peer,
     ):
         if not is_new:
-            topics._tidy()
+            table_of(topics).tidy()
         link.cut()
         await until(lambda: not peer.is_up if is_direct else gateway.brokers.away)
         async with starting(peer, partition) as seen:
@@ -127,7 +130,7 @@ async def test_a_late_start_reports_a_gap_only_if_others_have_consumed_since_the
         linked(broker.node.address) as link,
         roles.client(link.address) as peer,
     ):
-        topics._tidy()
+        table_of(topics).tidy()
         with topics.using(b"jobs", {}) as queue, queue.subscribe() as other:
             queue.append([b"first"])
             queue.acknowledge(other, queue.end)
@@ -152,7 +155,7 @@ async def test_a_late_restart_reports_no_gap_if_the_broker_confirms_its_place(
     partition, reason, expected, clock
 ):
     async with roles.broker(topics := Topics()) as broker, linked(broker.node.address) as link:
-        topics._tidy()
+        table_of(topics).tidy()
         queue = read_by_another(topics, b"earlier")
         async with roles.client(link.address) as peer, subscribe(peer, "jobs"):
             pass
@@ -174,12 +177,12 @@ async def test_the_place_of_a_failed_attempt_does_not_hide_a_gap(partition):
         if wire.is_partitions_query(stream.metadata) or queue.absent_count:
             return await broker._subscribe(stream)
         read_by_another(topics, b"first").append([b"last"])
-        with broker._subscribed(stream, queue, "client"):
+        with broker._subscribed(stream, queue_of(queue), "client"):
             raise zt.ShuttingDown("the reply is lost")
 
     async with roles.served(topics := Topics()) as (broker, peer):
         broker.node.handle_stream("subscribe", lose_the_first_reply)
-        topics._tidy()
+        table_of(topics).tidy()
         queue = topics.partition(b"jobs", {})
         async with starting(peer, partition) as seen:
             pass
@@ -206,7 +209,7 @@ async def test_only_the_partitions_of_the_silent_broker_have_a_gap(monkeypatch):
 
 async def test_a_stored_position_still_waits_for_a_partition_that_it_never_reached(clock):
     async with roles.served(topics := Topics(partitions=2)) as (_, peer):
-        topics._tidy()
+        table_of(topics).tidy()
         read_by_another(topics, b"first", 1).append([b"last"])
         clock.now = 60
         position = b"*" + bytes(8) + topics.epoch + b"\xff" * 16
@@ -222,7 +225,7 @@ async def test_many_partitions_may_take_longer_to_open_but_only_while_they_are_r
 
     async with roles.broker(topics := Topics(partitions=64)) as broker:
         broker.node.handle_stream("subscribe", accept_slowly)
-        topics._tidy()
+        table_of(topics).tidy()
         for partition, gaps in (("all", []), (1, [None])):
             await until(lambda: not any(one.subscribers_count for one in topics))
             read_by_another(topics, b"first", 1).append([b"last"])

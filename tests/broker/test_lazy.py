@@ -13,7 +13,8 @@ import trio.testing
 import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import until
-from ztransport.topics import Partition, Topics
+from ztransport.topics import Topics
+from ztransport.topics._queue import Queue
 
 
 @asynccontextmanager
@@ -44,8 +45,8 @@ async def following(topics, **settings):
 
 @pytest.mark.parametrize("bounds", [{}, {"queue_bytes_max": math.inf}])
 async def test_a_subscriber_that_keeps_up_acknowledges_a_few_times_a_second(monkeypatch, bounds):
-    calls, acknowledge = [], Partition.acknowledge
-    monkeypatch.setattr(Partition, "acknowledge", lambda *given: calls.append(acknowledge(*given)))
+    calls, acknowledge = [], Queue.acknowledge
+    monkeypatch.setattr(Queue, "acknowledge", lambda *given: calls.append(acknowledge(*given)))
     began = time.monotonic()
     async with following(Topics(**bounds)) as (_, partition, pass_one):
         for _ in range(100):

@@ -15,6 +15,7 @@ from tests.support.servers import PLAINTEXT, running_server
 from tests.support.waiting import until
 from ztransport.broker import OFFSET
 from ztransport.topics import Partition, Topics
+from ztransport.topics._partition import queue_of
 
 FIVE = [b"%d" % number for number in range(5)]
 ROUND_SECONDS = 60
@@ -102,7 +103,10 @@ def test_a_disconnected_subscribers_offset_expires_after_the_grace_period_and_is
             assert await consume_all(broker.node.address, "slow") == (5, [])
 
     trio.run(main, clock=clock)
-    assert "'slow' loses its place in partition 0 of 'jobs' and misses 5 messages" in caplog.text
+    assert (
+        "'slow' loses its committed offset in partition 0 of 'jobs' and misses 5 messages"
+        in caplog.text
+    )
 
 
 async def test_a_lost_subscribers_offset_survives_a_broker_restart():
@@ -176,10 +180,10 @@ async def test_a_second_stream_needs_a_name_and_then_has_its_own_place(is_direct
             mailer = await named_stream(peer, b"jobs", "mailer")
             await roles.take(mailer, 3)
             mailer.acknowledge(3)
-            await until(lambda: partition._places.highest("client#mailer").offset == 2)
+            await until(lambda: queue_of(partition).cursors.highest("client#mailer").offset == 2)
             first.close()
         await until(lambda: not partition.subscribers_count)
-        assert partition._places.awaited() == {"client": 0, "client#mailer": 2}
+        assert queue_of(partition).cursors.awaited() == {"client": 0, "client#mailer": 2}
 
 
 async def test_a_stream_that_unsubscribes_frees_its_name_at_once():
@@ -286,9 +290,9 @@ def test_a_late_acknowledgement_releases_nothing_that_another_subscriber_needs()
     with partition.subscribe("behind"):
         with partition.subscribe("ahead") as ahead:
             pass
-        partition._acknowledge_late(ahead, 2)
+        queue_of(partition).acknowledge_late(ahead, 2)
         assert (partition.begin, partition.is_consumed) == (0, False)
-    partition._acknowledge_late(ahead, 5)
+    queue_of(partition).acknowledge_late(ahead, 5)
     assert (partition.begin, partition.is_consumed) == (0, True)
     with partition.subscribe("behind") as behind, partition.subscribe("ahead") as ahead:
         assert (behind.offset, ahead.offset) == (0, 5)

@@ -14,6 +14,7 @@ from tests.support.waiting import until
 from ztransport.broker import open_broker
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
+from ztransport.topics._partition import queue_of
 
 FIVE = [b"%d" % number for number in range(5)]
 SETTINGS = {"cluster": roles.CLUSTER, "tls": None, "drain_timeout": 0}
@@ -158,7 +159,7 @@ def test_the_client_does_not_import_trio():
 
 
 async def test_a_stopping_gateway_answers_running_requests_before_it_ends_streams(monkeypatch):
-    monkeypatch.setattr("ztransport.gateway._server._ANSWER_SECONDS_MAX", 60)
+    monkeypatch.setattr("ztransport.gateway._server._FINISH_SECONDS_MAX", 60)
     has_arrived, relays = trio.Event(), []
 
     async def answer_late(_):
@@ -194,7 +195,7 @@ async def test_the_end_of_a_gateways_block_reserves_its_subscribers_places(drain
             peer = await node.connect(gateway.node.address)
             await anext(stream := await peer.open_stream("subscribe", b"jobs"))
         await until(lambda: partition.absent_count and stream.is_closed)
-        assert len(partition._places.reserved) == 1
+        assert len(queue_of(partition).cursors.reserved) == 1
 
 
 @pytest.mark.slow

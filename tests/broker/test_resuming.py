@@ -11,6 +11,7 @@ from tests.support.waiting import until
 from ztransport.broker import OFFSET
 from ztransport.metrics import Collector
 from ztransport.topics import Partition, Topics
+from ztransport.topics._partition import queue_of
 
 FIVE = [b"%d" % number for number in range(5)]
 OLD = OFFSET.pack(77) + b"previous"
@@ -119,7 +120,7 @@ async def test_a_place_that_a_limit_takes_away_is_logged_and_counted(limit, capl
         if limit == "topics_max":
             topics.partition(b"other", {})
         assert counted(broker, "places_lost", limit) == 1
-    assert "'absent' loses its place" in caplog.text
+    assert "'absent' loses its committed offset" in caplog.text
 
 
 @pytest.mark.parametrize("is_direct", [True, False])
@@ -146,8 +147,8 @@ def test_a_replaced_stream_that_goes_on_acknowledging_keeps_its_place():
     partition = Partition(9, 99, 9)
     partition.append(FIVE)
     with (
-        partition._subscribe("same", float("inf"), None, "one connection") as first,
-        partition._subscribe("same", float("inf"), None, "another"),
+        queue_of(partition).subscribe("same", float("inf"), None, "one connection") as first,
+        queue_of(partition).subscribe("same", float("inf"), None, "another"),
     ):
         partition.acknowledge(first, 1)
     assert partition.absent_count == 2

@@ -10,6 +10,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import until
 from ztransport.topics import Topics
+from ztransport.topics._topics import table_of
 
 BILLING = {"orders": ["billing"]}
 
@@ -90,7 +91,7 @@ def test_a_declared_subscriber_lacks_messages_also_after_its_place_has_expired(
             if history.startswith("evicted"):
                 consume(topics, None, 1)
             if history.endswith("told"):
-                topics._losses.forget("partition 0 of 'orders'", "billing")
+                table_of(topics)._losses.forget("partition 0 of 'orders'", "billing")
                 consume(topics, "billing", 0)
             await broker.drain(5)
         assert broker._leftovers.subscribers() == (["billing"] * is_lacking, [])

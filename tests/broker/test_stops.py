@@ -29,13 +29,13 @@ def timeouts(monkeypatch):
 
     def limit(seconds, **options):
         scope, function = move_on_after(seconds, **options), sys._getframe(1).f_code.co_name
-        if function in {"drain", "_answer_requests", "_forward_rest"}:
+        if function in {"drain", "_finish_requests", "_forward_rest"}:
             scopes.append((function, scope))
         return scope
 
     monkeypatch.setattr(Shutdown, "wait_drained", drain)
     monkeypatch.setattr(trio, "move_on_after", limit)
-    for name in ("OPEN_TIMEOUT_SECONDS", "_ANSWER_SECONDS_MAX"):
+    for name in ("OPEN_TIMEOUT_SECONDS", "_FINISH_SECONDS_MAX"):
         monkeypatch.setattr(f"ztransport.gateway._server.{name}", 3_600)
     return lambda: nodes + [function for function, scope in scopes if scope.cancelled_caught]
 

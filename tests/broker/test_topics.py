@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ztransport.topics import Partition, Subscription
+from ztransport.topics._partition import queue_of
 
 MESSAGES_MAX, BYTES_MAX, SUBSCRIPTIONS_MAX = 7, 40, 3
 
@@ -51,7 +52,7 @@ class Model:
     def append_one(self, message: bytes) -> None:
         queued = [*self.taken[self.partition.begin :], message]
         fits = len(queued) <= MESSAGES_MAX and sum(map(len, queued)) <= BYTES_MAX
-        assert self.partition._has_space_for(message) == fits
+        assert queue_of(self.partition).has_space_for(message) == fits
         if fits:
             assert self.partition.append([message]) == 1
             self.taken.append(message)
@@ -113,7 +114,7 @@ def test_acknowledged_messages_are_freed_at_once_but_the_queue_is_shifted_only_r
             partition.acknowledge(subscription, offset)
             assert sys.getrefcount(message) == references - offset
             assert partition.read(offset - 1, 1) == []
-            sizes.add(len(partition._messages))
+            sizes.add(len(queue_of(partition)._messages))
     assert len(sizes) <= 12
 
 

@@ -29,6 +29,7 @@ from ztransport._cluster.native import open_cluster
 from ztransport.pubsub import publish, subscribe
 from ztransport.testing import crash
 from ztransport.topics import Topics
+from ztransport.topics._topics import table_of
 
 PAGE = tree.text_of("docs/guide/troubleshooting.md")
 QUOTES = {
@@ -399,7 +400,7 @@ async def subscriber_missed(seen):
     async with roles.served() as (_, peer), subscribe(peer, "orders", position=position):
         pass
     async with roles.served(topics := Topics()) as (_, peer):
-        topics._tidy()
+        table_of(topics).tidy()
         with (queue := topics.partition(b"orders", {})).subscribe() as other:
             queue.acknowledge(other, queue.append([b"tea"] * 3))
         with seen.raises(zt.Rejected):

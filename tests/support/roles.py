@@ -12,6 +12,7 @@ from ztransport.gateway import Gateway, open_gateway
 from ztransport.pubsub import Subscriber
 from ztransport.topics import Topics
 from ztransport.topics._backpressure import HoldTime
+from ztransport.topics._topics import table_of
 
 CLUSTER = "tests"
 LOOPBACK = "127.0.0.1:0"
@@ -30,7 +31,7 @@ async def broker(
         try:
             yield opened
         finally:
-            opened.topics._set_hold(HoldTime())
+            table_of(opened.topics).set_hold(HoldTime())
 
 
 @asynccontextmanager

@@ -12,17 +12,20 @@ from ztransport._broker.wire import SEPARATOR, SUBSCRIBER_KEY
 class Delegation:
     """The node ids of the gateways in front of a server, as shell-style patterns.
 
-    Without any, every peer counts as a gateway, unless the server ``is_strict``.
+    Without any, every peer counts as a gateway, unless ``node`` binds node ids to certificates.
     """
 
-    def __init__(self, gateways: object, *, is_strict: bool) -> None:
+    def __init__(self, gateways: object, node: zt.Node) -> None:
         patterns = tuple(gateways) if isinstance(gateways, Iterable) else (None,)
-        if isinstance(gateways, str) or not all(isinstance(one, str) and one for one in patterns):
+        if isinstance(gateways, str) or not all(
+            isinstance(name, str) and name for name in patterns
+        ):
             raise zt.ConfigurationError(
                 f"gateways must be a list of node ids or patterns, not {gateways!r}:"
                 ' write gateways=["gate-*"]'
             )
-        self._patterns = tuple(map(str, patterns)) or (() if is_strict else ("*",))
+        default = () if node._admission.binds_node_ids else ("*",)
+        self._patterns = tuple(map(str, patterns)) or default
 
     def name_of(self, stream: zt.Stream) -> str:
         """Return the name of a stream's subscriber. Raises `NotAuthorized` for a false claim."""
@@ -33,6 +36,6 @@ class Delegation:
             return name
         remedy = "if it is a gateway, list it in the setting gateways (--gateway) of the server"
         remedy += " that it dials"
-        if SEPARATOR in own:  # It could otherwise take the place of another node's subscriber.
+        if SEPARATOR in own:  # It could otherwise pass for a named subscriber of another node.
             remedy = f"a subscriber's node id must not contain {SEPARATOR!r}; {remedy}"
         raise zt.NotAuthorized(f"{own!r} may not subscribe as {name!r}: {remedy}").passed_on()

@@ -18,31 +18,31 @@ class Departures:
 
     A handler needs several iterations of the event loop to notice that its stream has ended. A new
     subscription in that time would be taken for a second reader with the same name, and refused.
-    With ``ends_at_finish``, a handler also leaves its block as soon as its peer has finished.
+    With ``ends_at_finish``, a stream also counts as ended as soon as its peer has finished.
     """
 
     def __init__(self, *, ends_at_finish: bool = False) -> None:
         self._ends_at_finish = ends_at_finish
         self._streams: dict[int, zt.Stream] = {}
         self._ending: set[int] = set()
-        """The keys of the streams that have failed or whose peer has finished. They add these."""
-        self._left = ParkingLot()
+        """Each stream adds its key here when it fails, or when its peer finishes."""
+        self._handler_ended = ParkingLot()
 
     @contextmanager
     def of(self, stream: zt.Stream) -> Iterator[None]:
-        """Mark the block in which a handler serves ``stream``, and deals with its end."""
+        """Register a stream while its handler serves it and handles its end."""
         self._streams[id(stream)] = stream
         stream._report_end_to(self._ending, id(stream))
         try:
             yield
         finally:
             del self._streams[id(stream)]
-            self._left.unpark_all()
+            self._handler_ended.unpark_all()
 
     async def wait(self) -> None:
-        """Wait until the handlers of the streams that are over have left their blocks."""
+        """Wait until the handlers of the streams that have ended are done with them."""
         while self._has_departing():
-            await self._left.park()
+            await self._handler_ended.park()
 
     def _has_departing(self) -> bool:
         self._ending -= {key for key in self._ending if key not in self._streams}

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from struct import Struct
 from typing import Final, NamedTuple
 
+from ztransport import Rejected
+
 OFFSET: Final = Struct("<Q")
 
 POSITION: Final = Struct("<Q8s")
@@ -17,13 +19,13 @@ PARTITIONS: Final = Struct("<I")
 AGE: Final = Struct("<d")
 """The seconds since others last consumed a message that a new stream skips, or infinity.
 
-For a subscriber that has lost its place, it is minus the number of dropped messages.
+For a subscriber that was evicted, it is minus the number of dropped messages.
 """
 
 AGE_KEY: Final = "with_age"
 POSITION_KEY: Final = "with_epoch"
 PARTITIONS_KEY: Final = "with_partitions"
-BLOCK_KEY: Final = "subscriber_block"
+READER_KEY: Final = "subscriber_block"
 
 SUBSCRIBER_KEY: Final = "subscriber_node_id"
 """A subscriber's name, if that is not just the peer's node id. A gateway names its client."""
@@ -32,7 +34,7 @@ SEPARATOR: Final = "#"
 """Stands between the node id and the ``name`` of a `subscribe` call in a subscriber's name."""
 
 PROGRESS: Final = b""
-"""A subscriber's message that says it is at work, although it has nothing to acknowledge yet."""
+"""A subscriber's message that reports progress, although it has nothing to acknowledge yet."""
 
 LATE_KEY: Final = "subscriber_late"
 """Marks the first stream to a partition that was unreachable when its subscription began."""
@@ -63,11 +65,12 @@ DROPPED: Final = 2
 MISROUTED: Final = 3
 """The rejection code for a subscriber whose gateway hides unread messages."""
 
-OPEN_BLOCKS_MAX: Final = 32
+OPEN_READERS_MAX: Final = 32
+"""The most open readers that a `ReaderId` lists."""
 
 
-class Block(NamedTuple):
-    """Identifies one reader: an ``async with subscribe(…)`` block, over all its streams."""
+class ReaderId(NamedTuple):
+    """Identifies one reader, which is one call of `subscribe`, over all its streams."""
 
     process: bytes
     """A random token of the subscriber's node."""
@@ -78,24 +81,29 @@ class Block(NamedTuple):
     open_numbers: tuple[int, ...] = ()
     """The open readers of the process that may have this one's name, in ascending order."""
 
-    def overlaps(self, other: Block) -> bool:
+    def overlaps(self, other: ReaderId) -> bool:
         """Whether ``other`` is another reader of the same process, and still open."""
         is_sibling = other.process == self.process and other.number != self.number
         return is_sibling and other.number in self.open_numbers
 
     def encode(self) -> bytes:
-        """Return the value for `BLOCK_KEY`."""
+        """Return the value for `READER_KEY`."""
         numbers = (self.number, *self.open_numbers)
         return b" ".join([self.process, *(b"%d" % number for number in numbers)])
 
 
-def block_of(metadata: Mapping[str, bytes]) -> Block | None:
-    """Return the reader that opens a stream, or `None` if the metadata names no valid one."""
+def reader_of(metadata: Mapping[str, bytes]) -> ReaderId | None:
+    """Return the reader that opens a stream, or `None` if the metadata names no valid reader."""
     try:
-        process, number, *others = metadata.get(BLOCK_KEY, b"").split()
-        return Block(process, int(number), tuple(map(int, others[:OPEN_BLOCKS_MAX])))
+        process, number, *others = metadata.get(READER_KEY, b"").split()
+        return ReaderId(process, int(number), tuple(map(int, others[:OPEN_READERS_MAX])))
     except ValueError:
         return None
+
+
+def bad_request(text: str) -> Rejected:
+    """Return the error reply for an invalid topic, partition, position or layout."""
+    return Rejected(BAD_REQUEST, text).passed_on()
 
 
 def is_partitions_query(metadata: Mapping[str, bytes]) -> bool:

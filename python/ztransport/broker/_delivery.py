@@ -15,7 +15,8 @@ import ztransport as zt
 from ztransport import serving
 from ztransport._core.progress import Watch
 from ztransport._ztransport import Notifier
-from ztransport.topics import Partition, Subscription
+from ztransport.topics._queue import Queue
+from ztransport.topics._subscription import Cursor
 
 _PUSH_MESSAGES_MAX: Final = 4_096
 """The maximum batch of messages for one subscriber."""
@@ -33,7 +34,7 @@ class StallRule(NamedTuple):
     seconds: float
     applies_with_space: bool
     """Whether the time also runs while the queue is not full."""
-    cut_off: Callable[[zt.Stream, Partition, str], zt.Error]
+    cut_off: Callable[[zt.Stream, Queue, str], zt.Error]
     """Returns the error for a stalled stream, given the reason's label in the metrics."""
 
 
@@ -44,9 +45,9 @@ class Feed:
     the cost of a lone message, so the publish handler delivers inline unless there is a burst.
     """
 
-    def __init__(self, partition: Partition, node: zt.Node) -> None:
-        self.partition = partition
-        self._offset = partition.end
+    def __init__(self, queue: Queue, node: zt.Node) -> None:
+        self.queue = queue
+        self._offset = queue.end
         self._followers: dict[zt.Stream, Sender] = {}
         self._has_task = False
         self._due = Notifier(node.engine)  # It wakes a task without Trio's Python code.
@@ -57,12 +58,12 @@ class Feed:
         """Push new messages to an up-to-date subscriber, until it lacks credit for one."""
         self._push()
         self._followers[stream] = sender
-        self.partition._watch(self._appended)
+        self.queue.watch(self._appended)
 
     def remove(self, stream: zt.Stream) -> None:
         """Stop pushing to a subscriber."""
         if self._followers.pop(stream, None) and not self._followers:
-            self.partition._unwatch(self._appended)
+            self.queue.unwatch(self._appended)
 
     def _appended(self, messages: list[bytes]) -> None:
         """Deliver a lone message. The feed watches only while it has sent all earlier ones."""
@@ -70,7 +71,7 @@ class Feed:
             self._send(messages)
             self._lone_from = time.monotonic() + _BURST_GAP_SECONDS
             return
-        self.partition._unwatch(self._appended)
+        self.queue.unwatch(self._appended)
         if self._has_task:
             self._due.notify()
         else:
@@ -82,7 +83,7 @@ class Feed:
         try:
             while True:
                 # One message that closely follows a lone one makes a burst too.
-                is_lone = self.partition.end == self._offset + 1 and self._lone_from == math.inf
+                is_lone = self.queue.end == self._offset + 1 and self._lone_from == math.inf
                 self._lone_from = -math.inf if is_lone else math.inf
                 self._push()
                 await self._due.wait()
@@ -91,12 +92,12 @@ class Feed:
             self._push()
 
     def _push(self) -> None:
-        partition = self.partition
-        while self._followers and (messages := partition.read(self._offset, _PUSH_MESSAGES_MAX)):
+        queue = self.queue
+        while self._followers and (messages := queue.read(self._offset, _PUSH_MESSAGES_MAX)):
             self._send(messages)
-        self._offset = partition.end
+        self._offset = queue.end
         if self._followers:
-            partition._watch(self._appended)
+            queue.watch(self._appended)
 
     def _send(self, messages: list[bytes]) -> None:
         self._offset += (count := len(messages))
@@ -120,11 +121,9 @@ class Sender:
 
     _tasks: trio.Nursery
 
-    def __init__(
-        self, stream: zt.Stream, subscription: Subscription, feed: Feed, rule: StallRule
-    ) -> None:
-        self._stream, self._subscription, self._feed, self._rule = stream, subscription, feed, rule
-        self._partition, self._start = feed.partition, subscription.offset
+    def __init__(self, stream: zt.Stream, cursor: Cursor, feed: Feed, rule: StallRule) -> None:
+        self._stream, self._cursor, self._feed, self._rule = stream, cursor, feed, rule
+        self._queue, self._start = feed.queue, cursor.offset
         self._context = contextvars.copy_context()
         self._watches: dict[str, Watch] = {}
         self._has_ended = False
@@ -140,7 +139,7 @@ class Sender:
         start_watching = partial(self.start, self._watch_while_full)
         async with serving.tasks() as self._tasks:
             try:
-                self._partition._on_full.add(start_watching)
+                self._queue.on_full.add(start_watching)
                 if not self._send_backlog():
                     self.start(self.catch_up)
                 async for _ in self._stream.batches():  # Any message reports progress.
@@ -148,7 +147,7 @@ class Sender:
                         watch.restart()
             finally:
                 self._has_ended = True
-                self._partition._on_full.discard(start_watching)
+                self._queue.on_full.discard(start_watching)
                 self._feed.remove(self._stream)
             if self._tasks.child_tasks:
                 self._tasks.cancel_scope.cancel()
@@ -159,7 +158,7 @@ class Sender:
 
     def _send_backlog(self) -> bool:
         """Send what the subscriber's credit allows, and return whether it is up to date."""
-        while messages := self._partition.read(self.sent_until, _PUSH_MESSAGES_MAX):
+        while messages := self._queue.read(self.sent_until, _PUSH_MESSAGES_MAX):
             if self._stream.send_many_nowait(messages) < len(messages):
                 return False
         if not self._has_ended:
@@ -172,7 +171,7 @@ class Sender:
             if not self._rule.applies_with_space:
                 await self._stream.wait_room()
             elif await self._stalls_before(self._stream.wait_room, "credit_timeout"):
-                raise self._rule.cut_off(self._stream, self._partition, "credit_timeout")
+                raise self._rule.cut_off(self._stream, self._queue, "credit_timeout")
 
     async def _watch_while_full(self) -> None:
         """Cut off the subscriber if it makes no progress after the queue has refused a message.
@@ -180,16 +179,16 @@ class Sender:
         The timeout runs for every lagging subscriber, not only the slowest. Those that stall
         together would otherwise keep the queue full for one timeout each.
         """
-        stream, partition = self._stream, self._partition
+        stream, queue = self._stream, self._queue
         while True:
             acknowledged = partial(stream.acknowledged, max(stream.acknowledged_count, 1) + 1)
-            is_behind = self._subscription.offset < partition.end
+            is_behind = self._cursor.offset < queue.end
             if is_behind and await self._stalls_before(acknowledged, "queue_full"):
-                if not (partition._is_full or self._rule.applies_with_space):
-                    await partition.wait_full()  # The queue has space, so the stall blocks nobody.
+                if not (queue.is_full or self._rule.applies_with_space):
+                    await queue.refused.park()  # The stall delays no publisher yet.
                 if not self._watches["queue_full"].pause():
-                    raise self._rule.cut_off(stream, partition, "queue_full")
-            await partition.wait_full()
+                    raise self._rule.cut_off(stream, queue, "queue_full")
+            await queue.refused.park()
 
     async def _stalls_before(self, event: Callable[[], Awaitable[None]], reason: str) -> bool:
         """Wait for an event while the subscriber makes progress. Return whether it has stalled."""

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
+import ztransport as zt
 from ztransport._broker import wire
-from ztransport._errors import error_reply
+from ztransport.topics._queue import Queue
+from ztransport.topics._subscription import Cursor
 
-if TYPE_CHECKING:
-    from ztransport.topics import Partition, Subscription
-
-Acknowledge: TypeAlias = Callable[["Subscription", int], None]
+Acknowledge: TypeAlias = Callable[[Cursor, int], None]
 
 
 class Gap:
@@ -21,69 +22,66 @@ class Gap:
     """
 
     def __init__(
-        self,
-        partition: Partition,
-        name: str | None,
-        metadata: Mapping[str, bytes],
-        position: int | None,
+        self, queue: Queue, name: str | None, metadata: Mapping[str, bytes], position: int | None
     ) -> None:
-        self._losses, self._key, self._position = (
-            partition._losses,
-            (partition._label, name),
-            position,
-        )
+        self._queue, self._losses, self._position = queue, queue.losses, position
+        self._key = queue.label, name
         words = metadata.get(wire.GAPS_KEY, b"").split()
         self._is_acknowledged = wire.GAPS_KEY in metadata
         self._is_unaware = position is None and wire.AGE_KEY not in metadata
         """Whether nothing but an error can show the gap to the subscriber."""
         self._raises = self._is_unaware or wire.RAISES in words
-        self._is_declared = name in partition._declaration.names
-        self.count = self._start = 0
-        places = partition._places
-        self._has_raised = any(place._raised_at == place.offset for place in places.of(name))
+        self._count = self._start = 0
+        self.age = math.inf
+        """The stream's `wire.AGE`."""
+        absent = queue.cursors.absent_of(name)
+        self._has_raised = any(cursor.raised_at == cursor.offset for cursor in absent)
         """Whether the last start has raised, and got no message whose position it could store."""
         # In a rolling deploy, the old process has read on since the new one loaded its position.
-        is_excused = self._has_raised or places.has_other_process(name, wire.block_of(metadata))
-        if position is not None and (wire.RESUMES in words or not is_excused):
-            self._losses.note(*self._key, max(position, partition._origin), is_known=False)
+        is_deploy = queue.cursors.has_other_process(name, wire.reader_of(metadata))
+        if position is not None and (wire.RESUMES in words or not (self._has_raised or is_deploy)):
+            self._losses.note(*self._key, max(position, queue.origin), is_known=False)
 
-    def measure(self, subscription: Subscription) -> None:
+    def measure(self, cursor: Cursor) -> None:
         """Count the dropped messages. Raises `Rejected` if the stream cannot report them."""
-        self._start = subscription.offset
-        self.count = self._losses.count(
+        self._start = cursor.offset
+        self._count = self._losses.count(
             *self._key, self._start, self._position, raises=self._raises
         )
-        if not self.count:
+        if not self._count:
             self._losses.forget(*self._key)
-            subscription._raised_at = self._start if self._has_raised else None
-        elif self._is_unaware or not self._is_acknowledged:
-            self._note_reported(subscription)
-        if self.count and self._is_unaware:
+            cursor.raised_at = self._start if self._has_raised else None
+            if not cursor.has_resumed:
+                self.age = time.monotonic() - self._queue.consumed_at
+            return
+        self.age = -self._count
+        if self._is_unaware or not self._is_acknowledged:
+            self._note_reported(cursor)
+        if self._is_unaware:
             label, name = self._key
-            remedy = "raise --subscriber-hold" if self._is_declared else "declare it (--subscriber)"
-            raise error_reply(
+            is_declared = name in self._queue.backpressure.declared
+            remedy = "raise --subscriber-hold" if is_declared else "declare it (--subscriber)"
+            raise zt.Rejected(
                 wire.DROPPED,
-                f"{self.count} messages of {label} were dropped while {name!r} was away: subscribe"
-                f" again to continue, and {remedy} at the broker to keep them",
-            )
+                f"{self._count} messages of {label} were dropped while {name!r} was absent:"
+                f" subscribe again to continue, and {remedy} at the broker to keep them",
+            ).passed_on()
 
     def until_reported(self, acknowledge: Acknowledge) -> Acknowledge:
         """Wrap a stream's callback, so that its first acknowledgement ends the loss.
 
         A client may open a stream long before its program reaches the gap, and end in between.
         """
-        is_reported = False
 
-        def report(subscription: Subscription, offset: int) -> None:
-            nonlocal is_reported
-            if not is_reported:
-                is_reported = True
-                self._note_reported(subscription)
-            acknowledge(subscription, offset)
+        def report(cursor: Cursor, offset: int) -> None:
+            if self._count:
+                self._count = 0
+                self._note_reported(cursor)
+            acknowledge(cursor, offset)
 
-        return report if self.count and self._is_acknowledged else acknowledge
+        return report if self._count and self._is_acknowledged else acknowledge
 
-    def _note_reported(self, subscription: Subscription) -> None:
+    def _note_reported(self, cursor: Cursor) -> None:
         self._losses.forget(*self._key)
         if self._raises:
-            subscription._raised_at = self._start
+            cursor.raised_at = self._start

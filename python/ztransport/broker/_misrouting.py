@@ -8,18 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import ztransport as zt
 from ztransport._broker import wire
 from ztransport._broker.layouts import Layouts, Share
-from ztransport._errors import error_reply
-
-if TYPE_CHECKING:
-    from ztransport.topics import Topics
+from ztransport.topics import partition_of
+from ztransport.topics._table import Table
 
 _REPORTED_MAX: Final = 65_536
-"""The most subscribers that are remembered as having got their error. The oldest gives way."""
+"""The most subscribers that are remembered as having got their error. The oldest goes first."""
 
 _REMEDY: Final = "give all gateways the same brokers in the same order"
 
@@ -27,8 +25,9 @@ _REMEDY: Final = "give all gateways the same brokers in the same order"
 class Misrouting:
     """Compares where a broker's messages are with where its subscribers' gateways look for them."""
 
-    def __init__(self, node: zt.Node, topics: Topics, layouts: Layouts) -> None:
-        self._node, self._topics, self._layouts = node, topics, layouts
+    def __init__(self, node: zt.Node, partitions: int, table: Table, layouts: Layouts) -> None:
+        self._node, self._partitions, self._layouts = node, partitions, layouts
+        self._topics = table.topics
         self.readers: dict[bytes, dict[bytes, dict[zt.Stream, str | None]]] = {}
         """The streams and names of the subscribers behind gateways, by topic and gateway token."""
         self._reported: dict[tuple[bytes, str | None, int, frozenset[int]], None] = {}
@@ -58,8 +57,10 @@ class Misrouting:
     def _check_subscriber(self, topic: bytes, name: str | None, token: bytes) -> None:
         if (share := self._layouts.share_of(token)) is None:
             return
-        for number, partition in enumerate(self._topics._topics[topic].partitions):
-            if len(partition) and not share.has(number) and partition._has_unread(name):
+        for number, queue in enumerate(self._topics[topic]):
+            if queue.begin == queue.end or share.has(number):
+                continue
+            if not queue.is_consumed or any(cursor.name == name for cursor in queue.lagging()):
                 if error := self._report(topic, name, share, number):
                     raise error
                 return
@@ -70,10 +71,10 @@ class Misrouting:
         If somebody does read it, the subscribers that will miss it get their error instead.
         """
         for token, streams in self.readers.get(topic, {}).items():
-            number = self._topics._number_of(metadata)
+            number = partition_of(metadata, self._partitions)
             if (share := self._layouts.share_of(token)) is None or share.has(number):
                 continue
-            if not self._topics._topics[topic].partitions[number].subscribers_count:
+            if not self._topics[topic][number].cursors.connected:
                 raise zt.Overloaded(
                     f"nobody reads {self._describe(topic, number)}, and the gateway"
                     f" {share.gateway!r} of a subscriber has it at another broker: {_REMEDY}"
@@ -91,12 +92,12 @@ class Misrouting:
         self._reported[key] = None
         if len(self._reported) > _REPORTED_MAX:
             del self._reported[next(iter(self._reported))]
-        return error_reply(
+        return zt.Rejected(
             wire.MISROUTED,
             f"unread messages are in {self._describe(topic, number)}, but the gateway"
             f" {share.gateway!r} has that partition at another broker: read them at this one, and"
             f" {_REMEDY}",
-        )
+        ).passed_on()
 
     def _describe(self, topic: bytes, number: int) -> str:
         broker = f"{self._node.node_id!r} ({self._node.address})"

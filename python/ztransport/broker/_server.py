@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Final, Unpack
 from weakref import WeakValueDictionary
@@ -13,10 +13,9 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._broker import lane_wire, layouts, refusals, wire
+from ztransport._broker import hooks, layouts, refusals, wire
 from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
-from ztransport._errors import error_reply
 from ztransport._public import public
 from ztransport._security import TLSConfig
 from ztransport.broker._delivery import Feed, Sender, StallRule
@@ -24,9 +23,13 @@ from ztransport.broker._gaps import Acknowledge, Gap
 from ztransport.broker._leftovers import Leftovers
 from ztransport.broker._misrouting import Misrouting
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
-from ztransport.topics import Partition, Subscription, Topics
+from ztransport.topics import Topics, partition_of
 from ztransport.topics._backpressure import HoldTime
-from ztransport.topics._queues import MEMORY_FULL
+from ztransport.topics._partition import queue_of
+from ztransport.topics._queue import Queue
+from ztransport.topics._subscription import Cursor
+from ztransport.topics._table import MEMORY_FULL, Table
+from ztransport.topics._topics import table_of
 
 CREDIT_TIMEOUT_SECONDS: Final = 5.0
 """How long a subscriber may make no progress while the queue is full, by default."""
@@ -36,19 +39,19 @@ SUBSCRIBER_GRACE_SECONDS: Final = math.inf
 """
 
 SUBSCRIBER_HOLD_SECONDS: Final = 20.0
-"""How long a full partition holds its publishers for an absent subscriber, by default.
+"""How long a full partition makes its publishers wait for an absent subscriber, by default.
 
-A subscriber needs 15 seconds to leave a frozen gateway. One that hangs costs this time plus
+A subscriber needs 15 seconds to abandon a frozen gateway. One that hangs costs this time plus
 `CREDIT_TIMEOUT_SECONDS`, which is within the default timeout of `ztransport.pubsub.publish`.
 """
 
 _TIDY_SECONDS: Final = 60.0
-"""How long a new broker keeps consumed messages, and how often it ages superseded places."""
+"""How long a new broker keeps consumed messages, and how often it ages superseded cursors."""
 
 _LAZY_STALL_SECONDS_MIN: Final = 1.0
 """With a shorter ``credit_timeout``, a lazy acknowledgement could be taken for a stall."""
 
-_PARTITION_CHOICES: Final = frozenset({"partition", "key", wire.BLOCK_KEY})
+_PARTITION_CHOICES: Final = frozenset({"partition", "key", wire.READER_KEY})
 """The metadata with which a subscription selects a partition."""
 
 _DELIVERY_SHARE: Final = 0.8
@@ -73,11 +76,12 @@ class Broker:
         subscriber_hold: float = SUBSCRIBER_HOLD_SECONDS,
         gateways: Iterable[str] = (),
     ) -> None:
-        self._delegation = Delegation(gateways, is_strict=node._admission.binds_node_ids)
+        self._delegation = Delegation(gateways, node)
         self.node = node
         """The broker's node, to which you can add handlers."""
         self.topics = topics
         """The queues that the broker serves."""
+        self._table = table_of(topics)
         seconds = CREDIT_TIMEOUT_SECONDS if credit_timeout is None else credit_timeout
         self._stall_rule = StallRule(seconds, credit_timeout is not None, self._cut_off)
         self._cuts = {"queue_full": 0, "credit_timeout": 0}
@@ -86,22 +90,21 @@ class Broker:
         self._has_drained = False
         self._publishers: dict[zt.Stream, trio.CancelScope] = {}
         self._subscribers: dict[zt.Stream, trio.CancelScope] = {}
-        self._feeds: WeakValueDictionary[Partition, Feed] = WeakValueDictionary()
-        self._departures: WeakValueDictionary[tuple[Partition, str | None], Departures] = (
+        self._feeds: WeakValueDictionary[Queue, Feed] = WeakValueDictionary()
+        self._departures: WeakValueDictionary[tuple[Queue, str | None], Departures] = (
             WeakValueDictionary()
         )
         self._layouts = layouts.Layouts(node, topics.partitions)
         self._partitions_check = self._layouts.partitions_check
-        self._misrouting = Misrouting(node, topics, self._layouts)
-        self._leftovers = Leftovers(topics)
-        topics._set_hold(HoldTime(subscriber_hold, trio.lowlevel.current_clock().current_time))
-        topics._set_grace(subscriber_grace)
-        node._server_samples = self._samples
+        self._misrouting = Misrouting(node, topics.partitions, self._table, self._layouts)
+        self._leftovers = Leftovers(self._table)
+        self._table.set_hold(HoldTime(subscriber_hold, trio.lowlevel.current_clock().current_time))
+        self._table.set_grace(subscriber_grace)
+        hooks.add_metrics(node, self._samples)
         node.handle("publish", self._publish_one)
         node.handle_stream("publish", self._publish)
         node.handle_stream("subscribe", self._subscribe)
         node.handle("epoch", lambda _: self.topics.epoch)
-        node._handle(lane_wire.OPEN, lambda _: b"", False)  # `NoHandler` would count as a fault.
 
     def _publish_one(self, message: zt.Message) -> bytes:
         if self._is_draining:
@@ -110,25 +113,46 @@ class Broker:
         self._partitions_check.check(message.peer, metadata)
         if self._misrouting.readers and message.peer not in self._layouts.unanimous:
             self._misrouting.check_publish(metadata.get("topic", b""), metadata)
-        if (offset := self.topics._append(metadata, message.payload)) is None:
-            raise self._full()
-        return wire.OFFSET.pack(offset)
+        name, topics, payload = metadata.get("topic", b""), self.topics, message.payload
+        # A user or a message that fits keeps the topic alive, and `using` would cost much more.
+        # A subclass may override `using`, and so must see every message.
+        if type(topics) is Topics and (queues := self._table.topics.get(name)) is not None:
+            is_routed = topics.partitions > 1 or "partition" in metadata
+            queue = queues[partition_of(metadata, topics.partitions) if is_routed else 0]
+            if not queue.unregistered and (self._table.users[name] or queue.has_space_for(payload)):
+                if queue.append([payload]):
+                    return wire.OFFSET.pack(queue.end - 1)
+                raise self._full()
+        with self._using(name, metadata) as queue:
+            if queue.append([payload]):
+                return wire.OFFSET.pack(queue.end - 1)
+        raise self._full()
+
+    @contextmanager
+    def _using(self, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Queue]:
+        """Yield a partition's queue. Its limits refuse a call before any work is done."""
+        try:
+            with self.topics.using(topic, metadata) as partition:
+                yield queue_of(partition)
+        except (zt.Overloaded, zt.LimitExceeded) as error:
+            error.passed_on()
+            raise
 
     def _full(self) -> zt.Overloaded:
-        text = MEMORY_FULL if self.topics._budget.is_exhausted else refusals.QUEUE_FULL
+        text = MEMORY_FULL if self._table.budget.is_exhausted else refusals.QUEUE_FULL
         return zt.Overloaded(text).passed_on()
 
     async def _publish(self, stream: zt.Stream) -> None:
         self._refuse_when_draining()
         self._partitions_check.check_stream(stream)
         self._misrouting.check_publish(bytes(stream.payload), stream.metadata)
-        using = self.topics.using(stream.payload, stream.metadata)
-        with using as partition, _until_drained(self._publishers, stream) as scope:
-            await self._queue(stream, partition)
+        using = self._using(stream.payload, stream.metadata)
+        with using as queue, _until_drained(self._publishers, stream) as scope:
+            await self._append(stream, queue)
         if scope.cancelled_caught:
             self._refuse_when_draining()
 
-    async def _queue(self, stream: zt.Stream, partition: Partition) -> None:
+    async def _append(self, stream: zt.Stream, queue: Queue) -> None:
         """Queue a stream's messages, and acknowledge exactly those that the queue has accepted."""
         queued, topic, is_direct = 0, bytes(stream.payload), wire.GATEWAY_KEY not in stream.metadata
         async for batch in stream.batches(hold=True):
@@ -136,7 +160,7 @@ class Broker:
             self._refuse_when_draining()
             if self._misrouting.readers and (is_direct or not self._layouts.unanimous):
                 self._misrouting.check_publish(topic, stream.metadata)
-            taken = partition.append(batch)
+            taken = queue.append(batch)
             queued += taken
             stream.acknowledge(queued)
             if taken < len(batch):
@@ -149,47 +173,43 @@ class Broker:
             return
         self._check_partition_is_chosen(stream)
         name = self._delegation.name_of(stream) or None
-        with self.topics.using(stream.payload, stream.metadata) as partition:
-            departures = self._departures.setdefault(
-                (partition, name), Departures(ends_at_finish=True)
-            )
+        with self._using(stream.payload, stream.metadata) as queue:
+            departures = self._departures.setdefault((queue, name), Departures(ends_at_finish=True))
             await departures.wait()
             self._check_subscriber(stream)
             with (
                 self._misrouting.reading(stream, name),
                 departures.of(stream),
-                self._subscribed(stream, partition, name) as (subscription, gap),
+                self._subscribed(stream, queue, name) as (cursor, gap),
             ):
-                feed = self._feeds.setdefault(partition, Feed(partition, self.node))
-                sender = Sender(stream, subscription, feed, self._stall_rule)
-                start, acknowledge = subscription.offset, gap.until_reported(partition.acknowledge)
+                feed = self._feeds.setdefault(queue, Feed(queue, self.node))
+                sender = Sender(stream, cursor, feed, self._stall_rule)
+                start, acknowledge = cursor.offset, gap.until_reported(queue.acknowledge)
                 # A subscriber may delay its acknowledgements, where that cannot fill the queue.
                 if self._stall_rule.seconds >= _LAZY_STALL_SECONDS_MIN and not self._is_draining:
-                    stream._permit_lazy(*partition._capacity)
+                    hooks.permit_lazy_acknowledgements(stream, *queue.capacity)
                 with (
                     _until_drained(self._subscribers, stream),
-                    _releasing(stream, start, acknowledge, subscription),
+                    _releasing(stream, start, acknowledge, cursor),
                 ):
-                    age = -gap.count or partition._skipped_age(subscription)
-                    await stream.send(self._first_message(stream, start, age))
+                    await stream.send(self._first_message(stream, start, gap.age))
                     await sender.run()
-            subscription._sent_until = sender.sent_until
-            with _releasing(stream, start, partition._acknowledge_late, subscription):
-                await _finish(stream, is_complete=sender.sent_until == partition.end)
+            cursor.sent_until = sender.sent_until
+            with _releasing(stream, start, queue.acknowledge_late, cursor):
+                await _finish(stream, is_complete=sender.sent_until == queue.end)
 
     def _check_subscriber(self, stream: zt.Stream) -> None:
         """Refuse a new subscription, unless it may read. A drain admits those of its topics."""
-        if self._has_drained or bytes(stream.payload) not in self.topics._topics:
+        if self._has_drained or bytes(stream.payload) not in self._table.topics:
             self._refuse_when_draining()
         self._partitions_check.check_stream(stream)
 
     def _check_partition_is_chosen(self, stream: zt.Stream) -> None:
         if (count := self.topics.partitions) > 1 and _PARTITION_CHOICES.isdisjoint(stream.metadata):
-            raise error_reply(
-                wire.BAD_REQUEST,
+            raise wire.bad_request(
                 f"a stream reads only one of the topic's {count} partitions: give its number in the"
                 " metadata partition, or read all with ztransport.pubsub.subscribe or"
-                " ztransport.pubsub.sync.subscribe",
+                " ztransport.pubsub.sync.subscribe"
             )
 
     def _first_message(self, stream: zt.Stream, start: int, age: float) -> bytes:
@@ -204,24 +224,26 @@ class Broker:
 
     @contextmanager
     def _subscribed(
-        self, stream: zt.Stream, partition: Partition, name: str | None
-    ) -> Iterator[tuple[Subscription, Gap]]:
-        """Subscribe during the block. A subscriber that has not unsubscribed can resume."""
+        self, stream: zt.Stream, queue: Queue, name: str | None
+    ) -> Iterator[tuple[Cursor, Gap]]:
+        """Subscribe during the block. A subscriber can resume unless it has unsubscribed."""
         grace, offset = self._subscriber_grace, self._requested_offset(stream)
-        block = wire.block_of(stream.metadata)
-        partition._check_name_is_free(name, stream.peer, block)
-        gap = Gap(partition, name, stream.metadata, offset)
-        if offset is None and wire.LATE_KEY in stream.metadata:
-            offset = partition._late_start(name)
-        with partition._subscribe(name, grace, offset, stream.peer, block) as subscription:
-            partition._note_reader(name)
-            gap.measure(subscription)
+        reader = wire.reader_of(stream.metadata)
+        queue.check_name(name, stream.peer, reader)
+        gap = Gap(queue, name, stream.metadata, offset)
+        is_late = offset is None and wire.LATE_KEY in stream.metadata
+        if is_late and queue.history is not None and not queue.cursors.knows(name):
+            offset = 0  # Others may have reached this new broker sooner, and consumed messages.
+        with queue.subscribe(name, grace, offset, stream.peer, reader) as cursor:
+            queue.backpressure.note_reader(name)
+            gap.measure(cursor)
             try:
-                yield subscription, gap
+                yield cursor, gap
             finally:
-                subscription.is_closed = _has_unsubscribed(stream, partition, subscription)
-                if _has_gateway_stopped(stream):
-                    partition._reserve(subscription, self._stall_rule.seconds)
+                cursor.is_closed = _has_unsubscribed(stream, queue, cursor)
+                error = hooks.error_of(stream)
+                if error is not None and refusals.kind(error) is refusals.Kind.GATEWAY_STOPPING:
+                    queue.reserve(cursor, self._stall_rule.seconds)
 
     def _requested_offset(self, stream: zt.Stream) -> int | None:
         """Return the offset at which a subscriber wants to resume, if it has sent a position."""
@@ -231,12 +253,12 @@ class Broker:
         offset, epoch = wire.POSITION.unpack(position)
         return int(offset) if epoch == self.topics.epoch else 0
 
-    def _cut_off(self, stream: zt.Stream, partition: Partition, reason: str) -> zt.Overloaded:
+    def _cut_off(self, stream: zt.Stream, queue: Queue, reason: str) -> zt.Overloaded:
         """Log and count that a subscriber is cut off, and return the error for its stream."""
         self._cuts[reason] += 1
         stalled = f"acknowledged nothing for {self._stall_rule.seconds} s"
         cause = "the queue is full" if reason == "queue_full" else "credit_timeout is set"
-        name, label = self._delegation.name_of(stream), partition._label
+        name, label = self._delegation.name_of(stream), queue.label
         _logger.warning(
             "the subscriber %r of %s is cut off: it %s, and %s", name, label, stalled, cause
         )
@@ -244,7 +266,7 @@ class Broker:
 
     def _samples(self) -> Iterator[tuple[str, tuple[str, ...], float]]:
         """Yield the broker's gauges and counters for `ztransport.metrics`."""
-        yield from self.topics._samples()
+        yield from self._table.samples()
         yield "broker_disagreeing_gateways", (), self._layouts.count_disagreeing()
         for reason, count in self._cuts.items():
             yield "broker_subscribers_cut_off", (reason,), count
@@ -256,7 +278,7 @@ class Broker:
     async def drain(self, timeout: float) -> None:
         """Shut down gracefully, delivering queued messages for up to ``timeout`` seconds.
 
-        Publishers get `ShuttingDown`. It also waits for absent subscribers whose places have not
+        Publishers get `ShuttingDown`. It also waits for absent subscribers that have not
         expired. A subscriber's stream ends once it has acknowledged everything. Undelivered
         messages stay in the topics.
         """
@@ -264,39 +286,36 @@ class Broker:
         for publisher in self._publishers.values():
             publisher.cancel()
         for stream in self._subscribers:
-            stream._permit_lazy(0, 0)
+            hooks.permit_lazy_acknowledgements(stream, 0, 0)
         with trio.move_on_after(timeout):
-            for partition in self.topics:
-                await partition.wait_delivered()
+            for queue in self._table.queues():
+                await queue.wait_delivered()
             self._has_drained = True
             await self._layouts.announce_stop(timeout / 2)
         self._has_drained = True
         self._leftovers.note_shutdown()
-        self.topics._set_grace(math.inf)  # The topics may outlive the event loop and its timers.
+        self._table.set_grace(math.inf)  # The topics may outlive the event loop and its timers.
         for subscriber in self._subscribers.values():
             subscriber.cancel()
 
 
-def _has_unsubscribed(stream: zt.Stream, partition: Partition, subscription: Subscription) -> bool:
-    """Whether a stream that ends gives up its place."""
-    if subscription._block is not None:
+def leftovers_of(broker: Broker) -> Leftovers:
+    """Return what the subscribers of a stopped broker lack."""
+    return broker._leftovers
+
+
+def _has_unsubscribed(stream: zt.Stream, queue: Queue, cursor: Cursor) -> bool:
+    """Whether a stream that ends gives up its committed offset."""
+    if cursor.reader is not None:
         return stream.is_peer_finished
-    # The old stream of a rolling deploy would otherwise leave a second place, and cause a replay.
-    if stream.is_closed_by_peer and partition._places.has_successor(subscription):
+    # The old stream of a rolling deploy would otherwise keep a second cursor, and cause a replay.
+    if stream.is_closed_by_peer and queue.cursors.has_successor(cursor):
         return True
-    return stream.is_peer_finished and subscription.name not in partition._declaration.names
-
-
-def _has_gateway_stopped(stream: zt.Stream) -> bool:
-    try:
-        stream._check_open()
-    except zt.Error as error:
-        return refusals.kind(error) is refusals.Kind.GATEWAY_STOPPING
-    return False
+    return stream.is_peer_finished and cursor.name not in queue.backpressure.declared
 
 
 @contextmanager
-def _tidying(topics: Topics) -> Iterator[None]:
+def _tidying(table: Table) -> Iterator[None]:
     """Keep consumed messages at the start of the block, and tidy the topics periodically."""
     timer = trio.CancelScope()
 
@@ -304,11 +323,11 @@ def _tidying(topics: Topics) -> Iterator[None]:
         with timer:
             while True:
                 await trio.sleep_until(due)
-                topics._tidy()
+                table.tidy()
                 due = trio.current_time() + _TIDY_SECONDS
-        topics._keep_history(False)
+        table.keep_history(False)
 
-    topics._keep_history(True)
+    table.keep_history(True)
     # A system task, because a nursery would wrap the block's exceptions in a group.
     trio.lowlevel.spawn_system_task(tidy, trio.current_time() + _TIDY_SECONDS)
     try:
@@ -321,11 +340,11 @@ def _releasing(
     stream: zt.Stream,
     start: int,
     acknowledge: Acknowledge,
-    subscription: Subscription,
+    cursor: Cursor,
 ) -> AbstractContextManager[None]:
     """Forward a subscriber's acknowledgements as offsets, inside a ``with`` block."""
     # Subtract one: the stream's first message held the starting offset, not a queued message.
-    return stream.on_acknowledged(lambda count: acknowledge(subscription, start + count - 1))
+    return stream.on_acknowledged(lambda count: acknowledge(cursor, start + count - 1))
 
 
 async def _finish(stream: zt.Stream, *, is_complete: bool) -> None:
@@ -336,7 +355,7 @@ async def _finish(stream: zt.Stream, *, is_complete: bool) -> None:
     `ztransport.pubsub` client closes its side only when the program next reads, which a shutdown
     must not wait for. So its stream is reset once every message is acknowledged.
     """
-    if stream.is_peer_finished or (is_complete and wire.BLOCK_KEY not in stream.metadata):
+    if stream.is_peer_finished or (is_complete and wire.READER_KEY not in stream.metadata):
         stream.finish()
         await stream.acknowledged(stream.sent_count)
         return
@@ -383,25 +402,25 @@ async def open_broker(
     seconds. Exiting the block takes at most ``drain_timeout``, and delivers queued messages for
     up to four fifths of that. Without ``topics``, it logs how many messages are lost.
 
-    A full partition holds its publishers until an absent subscriber has been away for
-    ``subscriber_hold``, and for a declared one without limit. With 0, it drops their messages
-    instead.
+    A full partition makes its publishers wait until a subscriber has been absent for
+    ``subscriber_hold``, and for a declared one without limit. With 0, the partition drops the
+    messages of absent subscribers instead.
 
     Two settings apply even while the queue has space. With ``credit_timeout``, a subscriber that is
-    behind and makes no progress for that long is cut off. With ``subscriber_grace``, a lost
-    subscriber keeps its place only for that long. So does one that ``topics`` declares, until it
-    connects.
+    behind and makes no progress for that long is cut off. With ``subscriber_grace``, a
+    disconnected subscriber keeps its committed offset only for that long. So does one that
+    ``topics`` declares, until it connects.
 
     ``gateways`` lists the node ids that may subscribe in the name of others, or patterns such as
     ``"gate-*"``. By default any peer may, but none if ``tls`` has ``node_identities``.
     """
-    serving._require_trio()
+    hooks.require_trio()
     if credit_timeout is not None and not credit_timeout >= 0:
         raise zt.ConfigurationError("credit_timeout must be a number of seconds, 0 or more")
     for name, seconds in ("grace", subscriber_grace), ("hold", subscriber_hold):
         if not seconds >= 0:
             raise zt.ConfigurationError(f"subscriber_{name} must be a number of seconds, 0 or more")
-    queues, broker = Topics() if topics is None else topics, None
+    served, broker = Topics() if topics is None else topics, None
     try:
         async with zt.open_node(
             address,
@@ -414,24 +433,24 @@ async def open_broker(
         ) as node:
             broker = Broker(
                 node,
-                queues,
+                served,
                 credit_timeout,
                 subscriber_grace,
                 subscriber_hold=subscriber_hold,
                 gateways=gateways,
             )
             try:
-                with _tidying(queues):
+                with _tidying(table_of(served)):
                     yield broker
             finally:
                 deadline = trio.current_time() + drain_timeout
                 with trio.CancelScope(shield=True):
                     await broker.drain(_DELIVERY_SHARE * drain_timeout)
-                node._drain_timeout = max(0.0, deadline - trio.current_time())
+                hooks.limit_drain(node, max(0.0, deadline - trio.current_time()))
     finally:
-        queues._set_hold(HoldTime())  # The topics may outlive the event loop and its clock.
+        table_of(served).set_hold(HoldTime())  # The topics may outlive the event loop's clock.
         if topics is None and broker is not None:  # The caller's own topics outlive the block.
-            broker._leftovers.report()
+            leftovers_of(broker).report()
 
 
 @public("ztransport.broker")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ztransport._errors import ConfigurationError
-from ztransport.broker._server import SUBSCRIBER_HOLD_SECONDS, open_broker
+from ztransport.broker._server import SUBSCRIBER_HOLD_SECONDS, leftovers_of, open_broker
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import NODE_COMMON, node_table
 from ztransport.cli._run import FAILED, fail
@@ -123,8 +123,8 @@ async def _broker(settings: Settings) -> None:
     ) as broker:
         broker.node.handle("echo", lambda message: message.payload)
         await serve(settings, broker.node)
-    broker._leftovers.report()
-    lost, unacknowledged = broker._leftovers.subscribers()
+    leftovers_of(broker).report()
+    lost, unacknowledged = leftovers_of(broker).subscribers()
     states = {"are lost for": lost, "were sent, but are unacknowledged by": unacknowledged}
     if faults := [f"{state} {_listed(names)}" for state, names in states.items() if names]:
         fail(

@@ -68,7 +68,7 @@ class GatewayLanes:
             return b""
         (number,) = lane_wire.NUMBER.unpack(message.payload)
         subject = lane_wire.subject(*self._layout, number)
-        # A client with another layout needs this reply, or it would hold up the healthy brokers.
+        # A client with another layout needs this reply, or it would delay the healthy brokers.
         if message.metadata.get(lane_wire.RETRY) == subject.encode():
             try:
                 self._brokers.at(number % self._brokers.partitions)

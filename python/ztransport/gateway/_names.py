@@ -92,7 +92,7 @@ class Names:
     def _forget_former_brokers(self) -> None:
         """Free the former node ids of each address that has a broker of its own.
 
-        Another broker may reuse one. Its name would then count as crossed for good, and a planned
+        Another broker may reuse one. Its name would then count as crossed forever, and a planned
         move of that name would cut the old broker off before it has delivered its backlog.
         """
         for address in self._numbers:
@@ -103,7 +103,7 @@ class Names:
         pause = PAUSE_SECONDS_MIN
         while True:
             changed = self._changed
-            if self._has_moved_to_another(name) or await self._has_twin(name):
+            if self._has_moved_to_another(name) or await self._is_duplicate(name):
                 await trio.sleep(pause)
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)
                 with suppress(zt.Error):  # While the name leads nowhere, any broker is better.
@@ -117,7 +117,7 @@ class Names:
         return peer if peer is not None and peer.is_up else None
 
     def _connections(self, address: str) -> list[zt.Peer]:
-        others = [peer for each, peer in self._brokers._stream_peers() if each == address]
+        others = [peer for known, peer in self._brokers._stream_peers() if known == address]
         return [peer for peer in (self._main(address), *others) if peer is not None and peer.is_up]
 
     def _node_ids(self, address: str) -> set[str | None]:
@@ -131,7 +131,7 @@ class Names:
         current = self._node_ids(name)
         return any(current & seen for address, seen in self._seen.items() if address != name)
 
-    async def _has_twin(self, name: str) -> bool:
+    async def _is_duplicate(self, name: str) -> bool:
         """Whether another address leads to the same process. Brokers may share a node id."""
         if (own := self._main(name)) is None:
             return False

@@ -25,7 +25,7 @@ from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.gateway._lanes import GatewayLanes
 from ztransport.gateway._names import Names
 from ztransport.topics import partition_of
-from ztransport.topics._queues import PARTITIONS_MAX
+from ztransport.topics._partition import PARTITIONS_MAX
 
 __all__ = ["Brokers", "Gateway", "main", "open_brokers", "open_gateway"]
 
@@ -61,14 +61,12 @@ IDLE_SECONDS: Final = 1.0
 two of these periods without a stream.
 """
 
-STOPPING: Final = refusals.GATEWAY_STOPPING
-
 _TOPIC_STREAMS: Final = ("publish", "subscribe")
 
-_ANSWER_SECONDS_MAX: Final = 1.0
+_FINISH_SECONDS_MAX: Final = 1.0
 """How long a stop, or a move to another broker, waits for running requests."""
 
-_ANSWER_POLL_SECONDS: Final = 0.01
+_FINISH_POLL_SECONDS: Final = 0.01
 
 _COLLECT_SECONDS_MIN: Final = 0.25
 _COLLECT_SECONDS_MAX: Final = 3.0
@@ -115,7 +113,7 @@ class Gateway:
 
     async def _relay(self, stream: zt.Stream) -> None:
         if self._is_stopping:
-            raise zt.ShuttingDown(STOPPING).passed_on()
+            raise zt.ShuttingDown(refusals.GATEWAY_STOPPING).passed_on()
         if stream.subject == "subscribe" and wire.is_partitions_query(stream.metadata):
             await stream.send(wire.PARTITIONS.pack(self.brokers.partitions))
             return
@@ -139,7 +137,7 @@ class Gateway:
                 self._relay_ended.unpark_all()
         if scope.cancelled_caught:
             # The broker may have seen the stream.
-            raise zt.ShuttingDown(STOPPING, "unknown").passed_on()
+            raise zt.ShuttingDown(refusals.GATEWAY_STOPPING, "unknown").passed_on()
 
     def stop_relays(self) -> None:
         """End all forwarded streams with `ShuttingDown`, and refuse new ones.
@@ -150,10 +148,10 @@ class Gateway:
         for relay in self._relays:
             relay.cancel()
 
-    async def _answer_requests(self, seconds: float) -> None:
+    async def _finish_requests(self, seconds: float) -> None:
         """Begin the drain, and wait up to ``seconds`` for the requests that are running.
 
-        Ending thousands of streams keeps the loop busy, and would hold their replies back.
+        Ending thousands of streams keeps the loop busy, and would delay their replies.
         """
         # Under a mock clock, polling would never end.
         if not (self._relays and seconds > 0 and self.node._driver.is_real_time()):
@@ -162,7 +160,7 @@ class Gateway:
         with trio.move_on_after(seconds, shield=True), suppress(zt.Closed):
             self.node._drain()
             while True:
-                await trio.sleep(_ANSWER_POLL_SECONDS)
+                await trio.sleep(_FINISH_POLL_SECONDS)
                 if not any(peer._running_requests for peer in self.brokers.peers.values()):
                     return
 
@@ -259,8 +257,8 @@ async def _forward_end(client: zt.Stream, broker: zt.Stream) -> None:
         if client._is_broken_off and not client._has_peer_left:
             broker.reset(error.passed_on())
     else:
-        if is_subscription:  # The broker then reserves the place for a while.
-            broker.reset(zt.ShuttingDown(STOPPING).passed_on())
+        if is_subscription:  # The broker then reserves the cursor for a while.
+            broker.reset(zt.ShuttingDown(refusals.GATEWAY_STOPPING).passed_on())
 
 
 class _Upstream:
@@ -364,7 +362,7 @@ class Brokers:
 
     def _trust(self, gateways: Iterable[str]) -> None:
         """Set the outer gateways."""
-        self._delegation = Delegation(gateways, is_strict=self._node._admission.binds_node_ids)
+        self._delegation = Delegation(gateways, self._node)
 
     @property
     def away(self) -> dict[int, zt.Error]:
@@ -424,7 +422,11 @@ class Brokers:
         await upstream.aclose()
 
     def _stream_peers(self) -> list[tuple[str, zt.Peer]]:
-        return [(key[1], one.peer) for key, one in self._upstreams.items() if one.peer is not None]
+        return [
+            (address, upstream.peer)
+            for (_, address), upstream in self._upstreams.items()
+            if upstream.peer is not None
+        ]
 
     async def _replace(self, stale: Collection[zt.Peer]) -> None:
         """Close connections once their requests have ended, and refuse new ones as retry-safe."""
@@ -432,11 +434,11 @@ class Brokers:
             del self.peers[number]
             self._dial_errors[number] = self._unreachable(number)
         self._upstreams = {
-            key: one for key, one in self._upstreams.items() if one.peer not in stale
+            key: upstream for key, upstream in self._upstreams.items() if upstream.peer not in stale
         }
-        with trio.move_on_after(_ANSWER_SECONDS_MAX):
+        with trio.move_on_after(_FINISH_SECONDS_MAX):
             while any(peer._running_requests for peer in stale):  # noqa: ASYNC110 - no event
-                await trio.sleep(_ANSWER_POLL_SECONDS)
+                await trio.sleep(_FINISH_POLL_SECONDS)
         for peer in stale:
             peer._close()
 
@@ -492,7 +494,7 @@ class Brokers:
     def _is_misconfigured(self, error: zt.Error) -> bool:
         """Whether a failed first dial shows that the gateway itself is at fault."""
         errors = [error, *self._dial_errors.values()]
-        refused = sum(not isinstance(one, UNREACHABLE) for one in errors)
+        refused = sum(not isinstance(failure, UNREACHABLE) for failure in errors)
         return refused == self.count or isinstance(error, zt.ConfigurationError)
 
     def described(self) -> list[dict[str, object]]:
@@ -514,7 +516,7 @@ _ROUTING: Final = (Brokers.forward, Brokers.of, Brokers.at)
 
 def _is_standard(brokers: Brokers) -> bool:
     """Whether the program has overridden none of the methods that route a message."""
-    return all(getattr(brokers, one.__name__) == one.__get__(brokers) for one in _ROUTING)
+    return all(getattr(brokers, method.__name__) == method.__get__(brokers) for method in _ROUTING)
 
 
 @public("ztransport.gateway")
@@ -596,7 +598,7 @@ async def open_gateway(
         try:
             yield gateway
         finally:
-            await gateway._answer_requests(min(_ANSWER_SECONDS_MAX, drain_timeout / 5))
+            await gateway._finish_requests(min(_FINISH_SECONDS_MAX, drain_timeout / 5))
             gateway.stop_relays()
             with suppress(zt.Closed):  # With a handler, the dialler would wait for frozen brokers.
                 known._node._remove_handler(lane_wire.STOPPING)

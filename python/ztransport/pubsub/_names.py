@@ -67,8 +67,8 @@ async def claim(
     number, blocks = next(_block_numbers), _open_blocks.setdefault(key, {})
     if token := token_of(server):
         others = [other for other in blocks if blocks[other].server is not server]
-        numbers = (*others[: wire.OPEN_BLOCKS_MAX - 1], number)
-        identity[wire.BLOCK_KEY] = wire.Block(token, number, numbers).encode()
+        numbers = (*others[: wire.OPEN_READERS_MAX - 1], number)
+        identity[wire.READER_KEY] = wire.ReaderId(token, number, numbers).encode()
     blocks[number] = block
     try:
         yield identity

@@ -5,7 +5,7 @@ cannot reuse what small messages have freed for large ones. So the budget also m
 process's *headroom*, the bytes by which it can still grow, and lowers its capacity to match.
 
 The queues must leave a fixed margin of headroom, plus an eighth of what they hold. A fixed ceiling
-alone would refuse messages for ever once the process had reached it and could not shrink. With the
+alone would refuse messages forever once the process had reached it and could not shrink. With the
 proportional part, emptied queues can reuse the memory that they have freed.
 
 Short queues may exceed the capacity. Otherwise a worker that publishes a result before it

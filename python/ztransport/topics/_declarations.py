@@ -1,4 +1,4 @@
-"""Validates and tracks the subscribers that are declared for a broker's topics."""
+"""Validates the names of topics, and tracks the subscribers that are declared for them."""
 
 from __future__ import annotations
 
@@ -9,20 +9,21 @@ from contextlib import suppress
 from typing import Final
 
 import ztransport as zt
+from ztransport._broker.wire import bad_request
 
 _NAME_BYTES_MAX: Final = 255
 """The maximum length of a topic's name, and of a node id."""
 
-WILDCARD: Final = re.compile(r"(^|[./:])[*>#+]($|[./:])")
+_WILDCARD: Final = re.compile(r"(^|[./:])[*>#+]($|[./:])")
 """Finds a part of a topic's name that is a wildcard in NATS, AMQP, MQTT or Redis."""
 
-NO_WILDCARDS: Final = "there are no wildcards, so {!r} is no topic: name each topic in full"
+_NO_WILDCARDS: Final = "there are no wildcards, so {!r} is no topic: name each topic in full"
 
 
 class Declaration:
     """The declared subscribers of one topic. It outlives the removal of the empty topic."""
 
-    def __init__(self, names: tuple[str, ...] = ()) -> None:
+    def __init__(self, names: tuple[str, ...]) -> None:
         self.names = names
         self.unseen = set(names)
         """The names that have never subscribed, until they are logged."""
@@ -33,6 +34,18 @@ class Declaration:
         """Whether a name has read other partitions, but not this one."""
         has_read = any(name in names for names in self.readers.values())
         return has_read and name not in self.readers[number]
+
+
+def check_topic(topic: bytes) -> None:
+    """Raise `Rejected` for an invalid name of a topic."""
+    try:
+        name = topic.decode()
+    except UnicodeDecodeError:
+        name = ""
+    if len(topic) > _NAME_BYTES_MAX or not name:
+        raise bad_request(f"a topic must be 1 to {_NAME_BYTES_MAX} bytes of UTF-8")
+    if _WILDCARD.search(name):
+        raise bad_request(_NO_WILDCARDS.format(name))
 
 
 def checked(
@@ -47,8 +60,8 @@ def checked(
     declared = {}
     for topic, names in subscribers.items():
         key = _name(topic, "a topic with declared subscribers").encode()
-        if WILDCARD.search(topic):
-            raise zt.ConfigurationError(NO_WILDCARDS.format(topic))
+        if _WILDCARD.search(topic):
+            raise zt.ConfigurationError(_NO_WILDCARDS.format(topic))
         if node_ids := _node_ids(topic, names, subscriptions_max):
             declared[key] = Declaration(node_ids)
     if len(declared) > topics_max:
@@ -65,7 +78,7 @@ def _node_ids(topic: str, names: object, count_max: int) -> tuple[str, ...]:
             f"the subscribers of {topic!r} must be a list of node ids, not {names!r}:"
             f" write [{names if isinstance(names, str) else 'billing'!r}]"
         )
-    node_ids = tuple(dict.fromkeys(_name(one, f"a subscriber of {topic!r}") for one in names))
+    node_ids = tuple(dict.fromkeys(_name(name, f"a subscriber of {topic!r}") for name in names))
     if len(node_ids) > count_max:
         raise zt.ConfigurationError(
             f"{len(node_ids)} subscribers are declared for {topic!r}, but a partition may have only"

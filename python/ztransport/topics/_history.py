@@ -17,11 +17,11 @@ class History:
 
     def __init__(self, budget: Budget) -> None:
         self._budget = budget
-        self._messages: deque[bytes] = deque()
+        self.messages: deque[bytes] = deque()
         self._bytes = 0
 
     def __len__(self) -> int:
-        return len(self._messages)
+        return len(self.messages)
 
     @property
     def cost(self) -> int:
@@ -29,13 +29,13 @@ class History:
         return self._bytes + MESSAGE_OVERHEAD * len(self)
 
     def extend(self, messages: list[bytes], size: int) -> None:
-        """Add messages that have left the queue, and have ``size`` bytes in all."""
-        self._messages += messages
+        """Add messages that were removed from the queue, and have ``size`` bytes in all."""
+        self.messages += messages
         self._bytes += size
 
     def trim(self, count_max: float, bytes_max: float) -> None:
         """Drop the oldest messages until the rest is within these bounds."""
-        messages = self._messages
+        messages = self.messages
         while messages and (self._bytes > bytes_max or len(messages) > count_max):
             size = len(messages.popleft())
             self._bytes -= size
@@ -44,11 +44,11 @@ class History:
     def clear(self) -> None:
         """Drop all messages."""
         self._budget.free += self.cost
-        self._messages.clear()
+        self.messages.clear()
         self._bytes = 0
 
     def take_newest(self, count: int) -> list[bytes]:
         """Remove up to ``count`` of the newest messages, and return them oldest first."""
-        taken = [self._messages.pop() for _ in range(min(count, len(self)))]
+        taken = [self.messages.pop() for _ in range(min(count, len(self)))]
         self._bytes -= sum(map(len, taken))
         return taken[::-1]

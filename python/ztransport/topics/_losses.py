@@ -1,4 +1,4 @@
-"""Remembers where subscribers have lost their places, until each has learnt of it."""
+"""Remembers the offsets at which subscribers were evicted, until each is notified."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 LOSSES_MAX: Final = 65_536
-"""The most losses that are remembered, each of one name in one partition. The oldest gives way."""
+"""The most losses that are remembered, for all names and partitions. The oldest goes first."""
 
 
 @dataclass(slots=True)
@@ -22,14 +22,14 @@ class _Loss:
 
 
 class Losses:
-    """The lost places of a broker's partitions, which outlive the removal of an empty topic."""
+    """The evictions in a broker's partitions, which outlive the removal of an empty topic."""
 
     def __init__(self) -> None:
         self._by_partition: dict[str, dict[str | None, _Loss]] = {}
         self._order: dict[tuple[str, str | None], None] = {}
 
     def note(self, partition: str, name: str | None, offset: int, *, is_known: bool) -> None:
-        """Remember the offset of a lost place, unless an earlier loss is not reported yet."""
+        """Remember the offset of an evicted cursor, unless an earlier loss is not reported yet."""
         self._by_partition.setdefault(partition, {}).setdefault(name, _Loss(offset, is_known))
         self._order[partition, name] = None
         if len(self._order) > LOSSES_MAX:
@@ -45,7 +45,7 @@ class Losses:
     ) -> int:
         """Return the number of dropped messages that a stream from ``start`` must report.
 
-        A subscriber that ``raises`` for a gap leaves a new place, and may lose that too before its
+        A subscriber that ``raises`` for a gap gets a new cursor, and may lose that too before its
         supervisor restarts it. That still counts as the same gap, or it would never run again.
         """
         loss = self._by_partition.get(partition, {}).get(name)

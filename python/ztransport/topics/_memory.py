@@ -69,7 +69,7 @@ class Headroom:
 
     def _read_size(self) -> None:
         if pages := _read(_SIZES).split():
-            _, resident, mapped, _, _, self._data, _ = (int(one) * _PAGE_BYTES for one in pages)
+            _, resident, mapped, _, _, self._data, _ = (int(count) * _PAGE_BYTES for count in pages)
             # The kernel can drop the pages of mapped files, but not those of shared memory. Only
             # a file that is slower to read tells them apart.
             if mapped != self._mapped:
@@ -169,7 +169,7 @@ def cgroup_limits(process: Path = Path("/proc/self")) -> Iterator[int]:
     for line in _read(process / "mountinfo").splitlines():
         mount, _, filesystem = line.partition(" - ")
         if (kind := filesystem.partition(" ")[0]) in groups:
-            root, directory = (one.replace(r"\040", " ") for one in mount.split(" ")[3:5])
+            root, directory = (path.replace(r"\040", " ") for path in mount.split(" ")[3:5])
             # In a container, the mount's root is often the group itself.
             group = groups[kind]
             below = group.relative_to(root) if group.is_relative_to(root) else PurePosixPath()

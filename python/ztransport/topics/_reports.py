@@ -11,17 +11,17 @@ from typing import Final
 
 from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
 
-HELD_BYTES_MAX: Final = 256 << 20
-"""The memory that one absent subscriber may hold, over all topics, without a warning."""
+RETAINED_BYTES_MAX: Final = 256 << 20
+"""The memory that all topics may retain for one absent subscriber without a warning."""
 
-_LOSSES: Final = {
+_LIMITS: Final = {
     "queue_full": "the queue is full",
     "subscriptions_max": "there are too many subscribers",
     "topics_max": "the broker has too many topics",
     "subscriber_grace": "its grace period is over",
     "memory": "the broker's memory is full",
 }
-"""The limits that can evict a place: the metric's label, and the log's text."""
+"""The limits that can evict a subscriber: the metric's label, and the log's text."""
 
 _OVERLAP_SWEEPS_MAX: Final = 3
 """The sweeps, a minute apart, for which the two processes of a rolling deploy may overlap."""
@@ -33,9 +33,9 @@ class Reports:
     """The warnings and counters of one set of topics."""
 
     def __init__(self) -> None:
-        self.losses = Counter(dict.fromkeys(_LOSSES, 0))
-        """The number of places that were lost, by reason."""
-        self._holders: set[str | None] = set()
+        self.evictions = Counter(dict.fromkeys(_LIMITS, 0))
+        """The number of evicted cursors, by reason."""
+        self._warned_of_memory: set[str | None] = set()
         self._overlaps: Counter[tuple[str, bytes]] = Counter()
         """For how many consecutive sweeps each process has shared its name and a partition."""
         self._shared_names: set[str] = set()
@@ -44,35 +44,38 @@ class Reports:
         self._waited_for: set[str | None] = set()
         """The names that `publishers_wait` has logged in the current interval."""
 
-    def place_lost(self, name: str | None, partition: str, missed: int, reason: str) -> None:
-        """Report a lost place. ``reason`` is a limit's label, or any other text."""
-        if missed or reason in _LOSSES:
-            text = "the absent subscriber %r loses its place in %s and misses %d messages: %s"
-            _logger.warning(text, name, partition, missed, _LOSSES.get(reason, reason))
-        self.losses[reason if reason in _LOSSES else "other"] += 1
+    def evicted(self, name: str | None, partition: str, missed: int, reason: str) -> None:
+        """Report an evicted cursor. ``reason`` is a limit's label, or any other text."""
+        if missed or reason in _LIMITS:
+            text = (
+                "the absent subscriber %r loses its committed offset in %s and misses %d"
+                " messages: %s"
+            )
+            _logger.warning(text, name, partition, missed, _LIMITS.get(reason, reason))
+        self.evictions[reason if reason in _LIMITS else "other"] += 1
 
     def publishers_wait(self, name: str | None, partition: str, *, is_declared: bool) -> None:
-        """Warn, once a minute for each name, that a limit refuses publishers on its account."""
+        """Warn, once a minute for each name, that it causes backpressure."""
         if self._waits.allows():
             self._waited_for.clear()
         if name not in self._waited_for:
             self._waited_for.add(name)
             _logger.warning(
-                "publishers wait for the absent subscriber %r of %s: start it. If it will not"
-                " return, subscribe with its name and call unsubscribe()%s",
+                "backpressure: publishers wait for the absent subscriber %r of %s: start it. If it"
+                " will not return, subscribe with its name and call unsubscribe()%s",
                 name,
                 partition,
                 ", and remove its declaration" if is_declared else "",
             )
 
-    def held(self, sizes: Mapping[str | None, int]) -> None:
-        """Warn of each absent subscriber whose bytes have newly passed `HELD_BYTES_MAX`."""
-        self._holders.intersection_update(sizes)
+    def retained(self, sizes: Mapping[str | None, int]) -> None:
+        """Warn of each absent subscriber whose bytes have newly passed `RETAINED_BYTES_MAX`."""
+        self._warned_of_memory.intersection_update(sizes)
         for name, size in sizes.items():
-            if size > HELD_BYTES_MAX and name not in self._holders:
-                self._holders.add(name)
+            if size > RETAINED_BYTES_MAX and name not in self._warned_of_memory:
+                self._warned_of_memory.add(name)
                 _logger.warning(
-                    "the absent subscriber %r holds %d MiB: if it will not return, subscribe with"
+                    "the absent subscriber %r retains %d MiB: if it will not return, subscribe with"
                     " its name and call unsubscribe(), or set subscriber_grace"
                     " (--subscriber-grace)",
                     name,
@@ -88,8 +91,10 @@ class Reports:
             connected.update(counts)
             sharing.update((name, token) for name, token in processes if counts[name] > 1)
         self._shared_names &= connected
-        self._overlaps = Counter({one: self._overlaps[one] + 1 for one in sharing})
-        lasting = Counter(one[0] for one in sharing if self._overlaps[one] > _OVERLAP_SWEEPS_MAX)
+        self._overlaps = Counter({process: self._overlaps[process] + 1 for process in sharing})
+        lasting = Counter(
+            name for (name, _), sweeps in self._overlaps.items() if sweeps > _OVERLAP_SWEEPS_MAX
+        )
         for name, count in lasting.items():
             if count > 1 and name not in self._shared_names:
                 self._shared_names.add(name)
@@ -127,13 +132,3 @@ def report_unseen(topic: bytes, names: Iterable[str]) -> None:
     text = "the declared subscriber %r of %r has not connected: start it, or correct its name"
     for name in sorted(names):
         _logger.warning(text, name, topic.decode())
-
-
-def report_exit(undelivered: int, unacknowledged: int, awaited: int) -> None:
-    """Warn of the messages that end with a broker."""
-    if undelivered:
-        _logger.warning("%d undelivered messages are lost", undelivered)
-    if unacknowledged:
-        _logger.warning("%d messages were sent, but are unacknowledged", unacknowledged)
-    if awaited:
-        _logger.warning("%d messages that only absent subscribers lack are dropped", awaited)

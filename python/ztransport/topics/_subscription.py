@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
-from ztransport._broker.wire import Block
+from ztransport._broker.wire import ReaderId
 from ztransport._public import public
 
 
@@ -22,31 +22,36 @@ class Subscription:
     """
 
     is_closed: bool = False
-    """Set this if the subscriber leaves on purpose. Its offset is then not kept for it to resume.
+    """Set this if the subscriber unsubscribes. Its offset is then not kept for it to resume.
     """
 
-    _block: Block | None = field(default=None, init=False, repr=False)
-    _connection: object = field(default=None, init=False, repr=False)
 
-    _has_resumed: bool = field(default=False, init=False, repr=False)
-    """Whether its reader began at a place, and so has skipped nothing."""
+@dataclass(eq=False, slots=True, repr=False)
+class Cursor(Subscription):
+    """A subscription with the state that the broker keeps, also while its subscriber is absent."""
 
-    _raised_at: int | None = field(default=None, init=False, repr=False)
+    reader: ReaderId | None = None
+    connection: object = None
+
+    has_resumed: bool = False
+    """Whether its reader began at a committed offset of its name, and so has skipped nothing."""
+
+    raised_at: int | None = None
     """The offset at which its reader has raised an error for a gap."""
 
-    _sent_until: int = field(default=0, init=False, repr=False)
+    sent_until: int = 0
     """The offset up to which a stopping broker has sent it messages."""
 
-    _is_interrupted: bool = field(default=False, init=False, repr=False)
+    is_interrupted: bool = False
     """Whether the gateway has ended the stream, so that the subscriber is probably alive."""
 
-    _replaced_at: float = field(default=-1, init=False, repr=False)
+    replaced_at: float = -1
     """The offset up to which another subscription has taken over from this one."""
 
     @property
-    def _is_replaced(self) -> bool:
+    def is_replaced(self) -> bool:
         """Whether the subscriber seems to have moved to another stream.
 
         A dead stream goes unnoticed for a while. One that goes on acknowledging is alive after all.
         """
-        return self.offset <= self._replaced_at
+        return self.offset <= self.replaced_at

@@ -1,4 +1,4 @@
-"""Timers for the places of absent subscribers."""
+"""Timers for the cursors of absent subscribers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import trio
 class Timers:
     """At most one timer for each key.
 
-    They are system tasks, because a place outlives its subscriber's task, and the broker too if
+    They are system tasks, because a cursor outlives its subscriber's task, and the broker too if
     another one takes over its topics.
     """
 

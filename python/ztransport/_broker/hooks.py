@@ -1,0 +1,36 @@
+"""The undocumented members of nodes and streams that the servers of topics depend on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import ztransport as zt
+from ztransport.serving import _require_trio as require_trio
+
+__all__ = ["add_metrics", "error_of", "limit_drain", "permit_lazy_acknowledgements", "require_trio"]
+
+
+def add_metrics(
+    node: zt.Node, samples: Callable[[], Iterable[tuple[str, tuple[str, ...], float]]]
+) -> None:
+    """Have `ztransport.metrics` report a server's gauges and counters with those of its node."""
+    node._server_samples = samples
+
+
+def limit_drain(node: zt.Node, seconds: float) -> None:
+    """Replace the ``drain_timeout`` of an open node."""
+    node._drain_timeout = seconds
+
+
+def permit_lazy_acknowledgements(stream: zt.Stream, messages: int, size: int) -> None:
+    """Let the reader delay acknowledgements that cannot fill a queue of these bounds, or none."""
+    stream._permit_lazy(messages, size)
+
+
+def error_of(stream: zt.Stream) -> zt.Error | None:
+    """Return the error that has ended a stream, even if messages are still unread."""
+    try:
+        stream._check_open()
+    except zt.Error as error:
+        return error.with_traceback(None)
+    return None
