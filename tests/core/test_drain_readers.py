@@ -170,6 +170,19 @@ async def test_a_drain_does_not_wait_for_a_reader_that_waits_for_its_task(backen
 
 
 @every_backend
+async def test_a_drain_stops_waiting_for_a_reader_that_begins_to_wait_for_its_task(backend):
+    async def drain():
+        results.append(await node.drain(PATIENCE))
+
+    results = []
+    async with filled(backend) as (node, events), backend.tasks() as tasks:
+        await anext(events)
+        tasks.start(drain)
+        await until(lambda: node._is_draining)
+    assert results == [True]
+
+
+@every_backend
 async def test_a_reader_that_hangs_makes_the_drain_time_out_and_is_logged(backend, caplog):
     async with filled(backend) as (node, events), backend.tasks() as tasks:
         cancel = tasks.start(lambda: by_loop(events, lambda _: backend.sleep_forever()))
