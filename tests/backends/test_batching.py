@@ -281,6 +281,7 @@ for _ in range(4):
 
 
 @pytest.mark.parametrize(("way", "count"), [("nests", 9), ("asyncio", 6), ("uvloop", 6)])
+@pytest.mark.slow
 def test_a_caller_that_leaves_or_reenters_the_loop_strands_no_other(way, count):
     if way == "nests":
         pytest.importorskip("nest_asyncio2")

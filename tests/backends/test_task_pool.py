@@ -267,6 +267,7 @@ async def test_a_trio_handler_in_a_reused_task_can_fail_time_out_and_use_threads
 
 @every_backend
 @pytest.mark.parametrize("sets_variable", [False, True])
+@pytest.mark.slow
 async def test_a_failure_or_a_cancellation_ends_only_its_own_request(backend, sets_variable):
     cancelled = backend.Event()
 

@@ -190,6 +190,7 @@ def names_call(error: BaseException, call: str, node: Any) -> bool:
 
 @every_backend
 @pytest.mark.default_timeouts
+@pytest.mark.usefixtures("no_grace_period")
 async def test_errors_of_batches_sends_and_streams_name_the_call_and_the_peer(
     backend: Backend,
 ) -> None:

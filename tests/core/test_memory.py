@@ -145,6 +145,7 @@ async def test_the_stack_frames_of_a_failed_call_are_freed_in_both_caller_and_ha
 
 @every_backend
 @pytest.mark.parametrize("fail", [refused, timed_out, given_up, left_early, unreachable])
+@pytest.mark.usefixtures("no_grace_period")
 def test_an_event_loop_leaks_no_file_descriptors_after_a_failed_call(
     backend: Backend, fail: Failing
 ) -> None:
@@ -156,6 +157,7 @@ def test_an_event_loop_leaks_no_file_descriptors_after_a_failed_call(
 
 
 @every_backend
+@pytest.mark.usefixtures("no_grace_period")
 async def test_a_failed_request_releases_its_payload(backend: Backend) -> None:
     payload = bytes(100_000)
     async with pair(backend) as (_, peer):

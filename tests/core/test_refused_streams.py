@@ -47,6 +47,7 @@ async def error_of_stream(peer, messages=()):
         (fail_in_a_nested_call, False),
     ],
 )
+@pytest.mark.usefixtures("no_grace_period")
 async def test_a_refused_stream_is_as_retry_safe_as_a_request(backend, handler, is_safe):
     async with pair(backend) as (server, peer):
         if handler:

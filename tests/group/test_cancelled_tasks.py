@@ -33,6 +33,7 @@ async def test_a_group_keeps_its_connection_and_no_task():
         assert group.peers == before
 
 
+@pytest.mark.slow
 async def test_calls_that_are_cancelled_too_restart_no_task():
     async with replicas(ASYNCIO, "a") as (group, node):
         held = []
@@ -107,7 +108,8 @@ async def test_grpc_clients_still_call_and_reconnect():
                     assert [each async for each in stream] == [b"y"]
 
 
-async def test_a_stream_whose_retry_is_cancelled_raises_the_refusal():
+async def test_a_stream_whose_retry_is_cancelled_raises_the_refusal(monkeypatch):
+    monkeypatch.setattr("ztransport._group.health.FIRST_REPLY_SECONDS", 0.01)
     with ExitStack() as listening:
         address, server = listening.enter_context(scripted(lambda _: b""))
         async with (

@@ -14,10 +14,11 @@ from ztransport.metrics import Collector
 TRIO = TrioBackend()
 
 
-async def test_the_end_of_an_ejection_is_logged_at_the_level_of_its_start(caplog):
+async def test_the_end_of_an_ejection_is_logged_at_the_level_of_its_start(caplog, monkeypatch):
     def refuse(_):
         raise zt.Overloaded
 
+    monkeypatch.setattr("ztransport._group.balancer.EJECTION_SECONDS_MIN", 0.1)
     async with replicas(TRIO) as (group, a, _, _):
         a.handle("who", refuse)
         await responders(group, 60)

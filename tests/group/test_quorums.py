@@ -100,6 +100,7 @@ async def test_a_request_that_fails_after_the_quorum_counts_against_its_peer(bac
 
 @every_backend
 @pytest.mark.parametrize("limit", ["pending_calls_max", "pending_bytes_max"])
+@pytest.mark.usefixtures("no_wait_for_dials")
 async def test_requests_that_wait_for_a_dial_count_against_the_pending_limits(backend, limit):
     payload = bytes(100_000)
     sizes = {"pending_calls_max": 3, "pending_bytes_max": 3 * len(payload)}

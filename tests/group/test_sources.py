@@ -217,6 +217,7 @@ async def test_closing_a_group_or_its_node_fails_waiting_calls(backend, closed):
         await group.aclose()
 
 
+@pytest.mark.usefixtures("no_wait_for_dials")
 def test_closing_a_group_leaves_no_task_or_connection_even_during_a_hanging_dial():
     backend = AsyncioBackend()
 

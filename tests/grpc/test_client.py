@@ -443,6 +443,7 @@ async def test_connecting_to_a_non_grpc_listener_raises_protocol_error():
             await node.connect(node.address, protocol="grpc")
 
 
+@pytest.mark.slow
 async def test_an_unresponsive_grpc_server_hits_the_liveness_timeout():
     thawed = threading.Event()
     limits = zt.Limits(grpc_liveness_timeout_ms=1_000)

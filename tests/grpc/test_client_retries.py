@@ -205,7 +205,8 @@ async def test_no_call_fails_or_runs_twice_while_the_server_closes_aged_connecti
 
 
 @pytest.mark.parametrize("response", [None, "refuse"])
-async def test_a_group_ejects_only_a_server_that_reports_not_serving(response):
+async def test_a_group_ejects_only_a_server_that_reports_not_serving(response, monkeypatch):
+    monkeypatch.setattr(health, "CHECK_SECONDS", 0.02)
     with Upstream() as one, Upstream() as other:
         one.health, other.health = response, b"\x08\x02"
         async with opened("group", one.address, other.address) as group:

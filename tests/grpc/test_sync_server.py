@@ -43,6 +43,7 @@ def started(kind, method, pool=None, interceptors=()):
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_client_whose_loop_is_blocked_during_a_restart_calls_the_next_server():
     with ThreadPoolExecutor(2) as pool:
         old, new = (zt.grpc.sync_server(pool, [service(M=echo)]) for _ in range(2))

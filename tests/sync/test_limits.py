@@ -99,7 +99,8 @@ def test_opening_a_stream_of_a_group_without_a_peer_ends_at_its_timeout(server, 
             group.open_stream("idle", timeout=SOON)
 
 
-def test_a_quorum_ends_the_wait_for_the_other_replicas(server, client):
+def test_a_quorum_ends_the_wait_for_the_other_replicas(server, client, monkeypatch):
+    monkeypatch.setattr("ztransport._group.group.DRAIN_TIMEOUT_SECONDS", 0)
     with open_node(node_id="other") as other:
         other.handle("never", lambda _: b"after all")
         with zt.open_group(client, [server.address, other.address]) as group:
@@ -107,6 +108,7 @@ def test_a_quorum_ends_the_wait_for_the_other_replicas(server, client):
     assert replies[other.address] == b"after all"
 
 
+@pytest.mark.slow
 def test_connect_retries_for_as_long_as_it_may_wait(client, caplog):
     address = f"127.0.0.1:{free_port()}"
     caplog.set_level("INFO", "ztransport")

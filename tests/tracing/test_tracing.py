@@ -486,6 +486,7 @@ async def test_a_grpc_servers_span_fails_only_for_its_own_errors(
     assert outcome(spans[SpanKind.SERVER]) == (status, at_server)
 
 
+@pytest.mark.usefixtures("no_grace_period")
 async def test_a_handler_that_forwards_claims_no_grpc_status(recorded):
     backend = TrioBackend()
     async with pair(backend) as (_, onward), open_node(backend, **BOTH_PROTOCOLS) as node:

@@ -78,7 +78,7 @@ async def test_one_listener_serves_both_zt1_and_zeebe(backend: Backend) -> None:
 
 @every_backend
 async def test_zeebe_request_failures_raise_typed_errors(backend: Backend) -> None:
-    async with pair(backend) as (server, peer):
+    async with pair(backend, drain_timeout=0) as (server, peer):
 
         def reject(message: Any) -> bytes:
             raise backend.zt.Rejected(7, "not today")
