@@ -458,3 +458,7 @@ class ListenFailed(ConfigurationError, OSError):
 
     def __reduce__(self) -> tuple[type["ListenFailed"], tuple[str], dict[str, object]]:
         return type(self), (self.text,), {**self.__dict__, "errno": self.errno}
+
+
+# Nothing raises these, but stored pickles of 0.15.0 and older name them, and must still load.
+_MessageStalled, _MetadataTooLarge = ConnectionLost, LimitExceeded
