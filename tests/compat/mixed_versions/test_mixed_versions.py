@@ -5,8 +5,10 @@ import json
 import os
 import subprocess
 import sys
+import threading
 import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -86,6 +88,83 @@ def test_a_subscriber_gets_what_is_published_through_a_gateway(start, builds):
     client, gateway, broker = builds
     address = start(gateway, "gateway", start(broker, "broker"))
     assert json.loads(start(client, "subscriber", address)) == list(range(500))
+
+
+class Service:
+    """A role of ``rolling.py``, and the lines that its successive processes have printed."""
+
+    def __init__(self, processes, build, role, *arguments):
+        self._processes, self._role, self._arguments = processes, role, list(arguments)
+        self.lines = set()
+        self.address = self._start(build)
+        if role in {"broker", "gateway"}:
+            self._arguments[0] = self.address
+
+    def _start(self, build):
+        self.process = launch(build, "rolling.py", self._role, *self._arguments)
+        self._processes.enter_context(self.process)
+        self._processes.callback(self.process.kill)
+        first = self.process.stdout.readline().strip()
+        assert first, f"the {build} {self._role} has failed"
+        self._reader = threading.Thread(target=self._collect, args=[self.process.stdout])
+        self._reader.start()
+        return first
+
+    def _collect(self, output):
+        for line in output:
+            self.lines.add(line)
+
+    def stop(self):
+        self.process.stdin.close()
+        assert self.process.wait(WAIT_SECONDS) == 0, f"the {self._role} has failed"
+        self._reader.join()
+
+    def replace(self, build):
+        self.stop()
+        self._start(build)
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+@pytest.mark.parametrize("order", ["clients gateway brokers", "brokers gateway clients"])
+def test_a_rolling_upgrade_and_its_rollback_lose_no_confirmed_message(order):
+    """One publisher and one subscriber of each build run throughout, and get no error."""
+    with ExitStack() as processes:
+        start = partial(Service, processes)
+        names = {"billing": "old", "always-old": "old", "always-new": "new"}
+        brokers = [start("old", "broker", "127.0.0.1:0", *names) for _ in range(2)]
+        gateway = start("old", "gateway", "127.0.0.1:0", *(broker.address for broker in brokers))
+        subscribers = [start(names[name], "subscriber", gateway.address, name) for name in names]
+        publishers = [
+            start(names[name], "publisher", gateway.address, f"to-{name}") for name in names
+        ]
+
+        def check_delivery():
+            for publisher in publishers:
+                count = len(publisher.lines) + 20
+                wait_until(lambda lines=publisher.lines, count=count: len(lines) > count)
+            confirmed = set().union(*(publisher.lines.copy() for publisher in publishers))
+            wait_until(lambda: all(confirmed <= subscriber.lines for subscriber in subscribers))
+            return len(confirmed)
+
+        groups = {
+            "clients": [subscribers[0], publishers[0]],
+            "gateway": [gateway],
+            "brokers": brokers,
+        }
+        steps = [service for group in order.split() for service in groups[group]]
+        for build, services in ("new", steps), ("old", reversed(steps)):
+            for service in services:
+                check_delivery()
+                service.replace(build)
+        print(check_delivery(), "messages were confirmed and delivered")
+        for service in (*publishers, *subscribers):
+            service.stop()
 
 
 class MixedCluster:
