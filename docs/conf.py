@@ -26,9 +26,9 @@ def _use_stub() -> None:
         if not isinstance(node, ast.Assign)
         and not ast.unparse(node).startswith("from ztransport")
     ]
-    # These native classes have no weak references, so their subclasses declare them.
+    # Most native classes have no weak references, so their subclasses declare them.
     for node in tree.body:
-        if isinstance(node, ast.ClassDef) and node.name in {"CallCounts", "StreamCore"}:
+        if isinstance(node, ast.ClassDef):
             node.body += ast.parse("__slots__ = ()").body
     sys.modules[name] = types.ModuleType(name)
     flags = __future__.annotations.compiler_flag
