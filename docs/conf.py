@@ -52,6 +52,7 @@ extensions = [
     "command_help",
     "line_breaks",
     "markdown_pages",
+    "sidebar",
 ]
 # The Markdown file beside a reStructuredText page is generated from it.
 exclude_patterns = [
@@ -70,7 +71,7 @@ html_css_files = ["site.css"]
 html_copy_source = False
 html_show_copyright = False
 
-myst_heading_anchors = 3
+myst_heading_anchors = 4
 copybutton_exclude = ".linenos, .gp, .go"
 
 default_role = "py:obj"

@@ -1,4 +1,4 @@
-"""The subjects and formats of lanes. docs/reference/broker.md describes them."""
+"""The subjects and formats of lanes. See docs/internals/wire-formats.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The formats that broker, gateway and client share. docs/reference/broker.md describes them."""
+"""The formats that broker, gateway and client share. See docs/internals/wire-formats.md."""
 
 from __future__ import annotations
 

@@ -6,7 +6,8 @@ The queues are in `ztransport.topics`, and a client is in `ztransport.pubsub`. U
         broker.node.handle("orders.count", lambda message: b"%d" % len(orders))
         await trio.sleep_forever()
 
-:doc:`/reference/broker` describes its subjects, and what happens under overload.
+:doc:`/reference/broker` describes what happens under overload, and
+:doc:`/internals/wire-formats` lists the broker's subjects.
 """
 
 from typing import Final
