@@ -35,7 +35,7 @@ def _use_stub() -> None:
     exec(compile(tree, stub, "exec", flags), sys.modules[name].__dict__)  # noqa: S102
 
 
-sys.path[:0] = [str(ROOT / folder) for folder in ("python", "bench", "docs/_ext")]
+sys.path[:0] = [str(ROOT / folder) for folder in (".", "python", "bench", "docs/_ext")]
 _use_stub()
 
 project = "ztransport"

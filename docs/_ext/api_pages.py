@@ -20,6 +20,7 @@ def _abbreviated(signature: str) -> str:
     for name in ("Metadata", "Payload"):
         expanded = stringify_annotation(getattr(ztransport, name), "smart")
         signature = signature.replace(expanded, name)
+    signature = re.sub(r"<function [\w.]*<lambda>>", "...", signature)
     return re.sub(r"<(?:built-in function|class) '?(\w+)'?>", r"\1", signature)
 
 

@@ -1,14 +1,12 @@
-"""Renders the tables of limits, metrics and result columns, from their definitions."""
+"""Renders the tables of metrics and of result columns, from their definitions."""
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from docutils import nodes
 from sphinx.application import Sphinx
-from sphinx.pycode import ModuleAnalyzer
 from sphinx.util.docutils import SphinxDirective
 
-from ztransport import Limits, metrics
+from ztransport import metrics
 from ztransport.cli import _edge_service
 from ztransport_bench.report import export
 
@@ -73,37 +71,7 @@ class ResultColumns(SphinxDirective):
         return self.parse_text_to_nodes(_table(("Column", "Meaning"), rows))
 
 
-def _default(name: str) -> str:
-    """Return a limit's default, with sizes in KiB or MiB."""
-    value = getattr(Limits, name)
-    for unit, size in (("MiB", 1 << 20), ("KiB", 1 << 10)):
-        if (
-            re.search("_bytes_(max|high|low)$", name)
-            and value >= size
-            and not value % size
-        ):
-            return f"{value // size} {unit}"
-    return f"{value:,}"
-
-
-class LimitTable(SphinxDirective):
-    """Inserts the fields of `Limits` that the content names, in a Markdown page."""
-
-    has_content = True
-
-    def run(self) -> list[nodes.Node]:
-        """Return the table of their defaults and docstrings."""
-        self.env.note_reread()
-        docstrings = ModuleAnalyzer.for_module("ztransport.config").find_attr_docs()
-        lines = ["| Limit | Default | Meaning |", "|---|---|---|"]
-        for name in re.findall(r"\w+", " ".join(self.content)):
-            meaning = " ".join(docstrings["Limits", name])
-            lines.append(f"| `{name}` | {_default(name)} | {meaning} |")
-        return self.parse_text_to_nodes("\n".join(lines))
-
-
 def setup(app: Sphinx) -> None:
     """Register the directives."""
-    app.add_directive("limit-table", LimitTable)
     app.add_directive("metric-tables", MetricTables)
     app.add_directive("result-columns", ResultColumns)

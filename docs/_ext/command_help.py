@@ -1,65 +1,42 @@
 """Renders the commands and their options, from their help."""
 
-import contextlib
-import io
-import os
 import re
-from collections.abc import Iterator
 
 from docutils import nodes
+from scripts.reference_tables import helps
 from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
-from ztransport import cli
-from ztransport_bench.cli import commands as bench_cli
-
-LEFT_OUT = {("bench",), *(("bench", name) for name in bench_cli.PROGRAMS)}
-"""The benchmark has its own page. Its comparisons would replace this process."""
-
-
-def _output(*words: str) -> str:
-    """Run the ``ztransport`` command, and return its standard output."""
-    app, name = cli.app, "ztransport"
-    if words[0] == "bench":  # Its entry point exists only once it is installed.
-        app, name, words = bench_cli.app, "ztransport bench", words[1:]
-    with contextlib.redirect_stdout(io.StringIO()) as output:
-        app(words, prog_name=name, standalone_mode=False, terminal_width=80)
-    # A default node id ends with the id of this process.
-    return output.getvalue().replace(f"-{os.getpid()}]", "-PID]")
+SHARED = {
+    "TLS": "TLS options",
+    "Limits": "Limits",
+    "Limits without effect on this command": "Limits of gRPC and Zeebe",
+    "Limits of gRPC": "Limits of gRPC and Zeebe",
+}
+"""The headings of the help that commands share, and the titles of their sections."""
 
 
-def _helps(*command: str) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield a command with its full help, or else each of its subcommands."""
-    text = _output(*command, "--help")
-    if "--help-all" in text:
-        text = _output(*command, "--help-all")
-    subcommands = re.findall(
-        r"^  (\S+)", text.partition("\nCommands:")[2], re.MULTILINE
-    )
-    for name in subcommands:
-        if (*command, name) not in LEFT_OUT:
-            yield from _helps(*command, name)
-    if not subcommands:
-        yield command, text
+def _options_under(heading: str, text: str) -> list[str]:
+    """Return the lines of each option under a heading of a help text."""
+    found = re.search(rf"^{heading}:\n((?: .*\n)+)", text, re.MULTILINE)
+    return re.findall(r"  -.*\n(?:   .*\n)*", found[1]) if found else []
 
 
-def _section(command: tuple[str, ...], text: str) -> nodes.section:
-    title = nodes.title(text=" ".join(["ztransport", *command]))
+def _without_shared(text: str, shared: dict[str, list[str]]) -> str:
+    """Replace a help text's shared options by a pointer, and keep those that differ."""
+    for heading, title in SHARED.items():
+        common = [option.split() for option in shared.get(title, ())]
+        options = _options_under(heading, text)
+        own = [option for option in options if option.split() not in common]
+        if own != options:
+            pointer = f'  See "{title}" below{", except for:" if own else "."}\n'
+            text = text.replace("".join(options), pointer + "".join(own))
+    return text
+
+
+def _section(title: str, text: str) -> nodes.section:
     block = nodes.literal_block(text, text, language="text")
-    return nodes.section("", title, block, ids=["-".join(command)])
-
-
-class CommandTable(SphinxDirective):
-    """Inserts each command with the first paragraph of its help, in a Markdown page."""
-
-    def run(self) -> list[nodes.Node]:
-        """Return the table."""
-        self.env.note_reread()
-        lines = ["| Command | Purpose |", "|---|---|"]
-        for command, text in _helps():
-            purpose = " ".join(text.split("\n\n")[1].split())
-            lines.append(f"| `ztransport {' '.join(command)}` | {purpose} |")
-        return self.parse_text_to_nodes("\n".join(lines))
+    return nodes.section("", nodes.title(text=title), block, ids=[nodes.make_id(title)])
 
 
 class CommandHelp(SphinxDirective):
@@ -68,12 +45,24 @@ class CommandHelp(SphinxDirective):
     optional_arguments = 1
 
     def run(self) -> list[nodes.Node]:
-        """Return one section per command."""
+        """Return one section for each command, and then the options that they share."""
         self.env.note_reread()
-        return [_section(*one) for one in _helps(*self.arguments)]
+        texts = {
+            " ".join(["ztransport", *command]): text
+            for command, text in helps(*self.arguments)
+        }
+        broker = texts.get("ztransport broker", "")
+        shared = {
+            title: options
+            for heading, title in SHARED.items()
+            if (options := _options_under(heading, broker))
+        }
+        return [
+            *(_section(name, _without_shared(texts[name], shared)) for name in texts),
+            *(_section(title, "".join(options)) for title, options in shared.items()),
+        ]
 
 
 def setup(app: Sphinx) -> None:
-    """Register the directives."""
-    app.add_directive("command-table", CommandTable)
+    """Register the directive."""
     app.add_directive("command-help", CommandHelp)
