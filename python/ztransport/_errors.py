@@ -182,7 +182,10 @@ class Error(Exception):
 
 
 class HandlerFailure(Error):
-    """The peer's handler raised something that is not an `Error`, or returned no bytes.
+    """The peer's handler raised an unexpected exception, or returned no bytes.
+
+    That includes a `Rejected` from the handler's own call to another node, unless the handler
+    relays that error with `Error.passed_on`.
 
     Unless ``retry_safe`` is true, retry only work that is idempotent.
     """

@@ -72,7 +72,7 @@ def _write_omitted(formatter: Any, omitted: dict[str, list[Any]]) -> None:
     with formatter.section(f"More options (see {_HELP_ALL})"):
         indent = " " * formatter.current_indent
         width = formatter.width - len(indent)
-        lines = _wrapped(switches, width, "") + _wrapped(others, width, " VALUE")
+        lines = _wrapped("Switches", switches, width) + _wrapped("With a value", others, width)
         if formatter.getvalue().count("\n") + len(lines) <= _LINES_MAX:
             formatter.write("".join(f"{indent}{line}\n" for line in lines))
         else:
@@ -80,7 +80,7 @@ def _write_omitted(formatter: Any, omitted: dict[str, list[Any]]) -> None:
             formatter.write_text(", ".join(counts))
 
 
-def _wrapped(flags: list[str], width: int, suffix: str) -> list[str]:
-    """Wrap flags into lines that end with ``suffix``; typer would split them at hyphens."""
-    lines = textwrap.wrap(", ".join(flags), width - len(suffix), break_on_hyphens=False)
-    return [line.removesuffix(",") + suffix for line in lines]
+def _wrapped(label: str, flags: list[str], width: int) -> list[str]:
+    """Wrap a labelled list of flags into lines; typer would split the flags at hyphens."""
+    text = f"{label}: {', '.join(flags)}" if flags else ""
+    return textwrap.wrap(text, width, subsequent_indent="  ", break_on_hyphens=False)

@@ -112,14 +112,15 @@ TLS: Final = under(
     Setting(
         "group",
         NAME,
-        "Key exchange group, preferred first; by default X25519MLKEM768, X25519, secp256r1.",
+        "Allowed key exchange group; by default X25519MLKEM768, X25519 and secp256r1. A listener"
+        " prefers a post-quantum group, whatever the order.",
         many=True,
         field="groups",
     ),
 )
 
 
-def node_table(node_id: str, **limits: int) -> tuple[Setting, ...]:
+def node_table(node_id: str, *, speaks_grpc: bool = False, **limits: int) -> tuple[Setting, ...]:
     """Return the settings of any node, with this default name and these default limits."""
     node = under(
         "Node",
@@ -134,15 +135,30 @@ def node_table(node_id: str, **limits: int) -> tuple[Setting, ...]:
         ),
     )
     plaintext = Setting("plaintext", FLAG, "Disable TLS.", False, heading="TLS")
-    return (*node, *TLS, plaintext, *under("Limits", *_limits(limits)))
+    return (*node, *TLS, plaintext, *_limits(limits, speaks_grpc=speaks_grpc))
 
 
-def _limits(defaults: dict[str, int]) -> list[Setting]:
+def _limits(defaults: dict[str, int], *, speaks_grpc: bool) -> list[Setting]:
     texts = _descriptions()
     return [
-        Setting(name, _unit(name), texts.get(name, f"See Limits.{name}."), default)
+        Setting(
+            name,
+            _unit(name),
+            texts.get(name, f"See Limits.{name}."),
+            default,
+            heading=_heading(name, speaks_grpc=speaks_grpc),
+        )
         for name, default in (dataclasses.asdict(zt.Limits()) | defaults).items()
     ]
+
+
+def _heading(limit: str, *, speaks_grpc: bool) -> str:
+    """Return a limit's heading. Each command accepts all limits, so commands can share a file."""
+    if limit.startswith("grpc_") and speaks_grpc:
+        return "Limits of gRPC"
+    if limit.startswith(("grpc_", "zeebe_")):
+        return "Limits without effect on this command"
+    return "Limits"
 
 
 def _unit(name: str) -> Kind:

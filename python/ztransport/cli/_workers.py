@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 WORKERS: Final = Setting(
     "workers",
     COUNT,
-    "Processes that share the port. Each has its own audit folder and --metrics port.",
+    "Processes that share the port. Each has its own --metrics port.",
     1,
     heading="Server",
 )

@@ -80,7 +80,8 @@ SUBSCRIBERS: Final = under(
     Setting(
         "subscriber_grace",
         SECONDS,
-        "Keep a disconnected subscriber's position for this long; by default while there is space.",
+        "Keep a disconnected subscriber's committed offset and unread messages for this long; by"
+        " default while there is space.",
     ),
     Setting(
         "gateway",
@@ -108,7 +109,7 @@ _COMMON: Final = {*NODE_COMMON, "listen", "client_auth", "partitions", "subscrib
 
 
 async def _broker(settings: Settings) -> None:
-    """Queue and push messages, and reply to requests on the subject echo."""
+    """Run a broker that queues published messages for subscribers, in topics in memory."""
     if settings["workers"] != 1:
         raise ConfigurationError(
             "a broker cannot have --workers: each process would have its own queues. Run several"

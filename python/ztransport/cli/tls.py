@@ -176,7 +176,8 @@ def tls_check_command(
     profile: Annotated[
         str,
         typer.Option(
-            help="Policy: standard, strict, zeebe or spiffe.", rich_help_panel="Verification"
+            help="Policy: standard, strict, zeebe, spiffe or grpcio.",
+            rich_help_panel="Verification",
         ),
     ] = "standard",
     trust: Annotated[

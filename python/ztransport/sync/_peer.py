@@ -275,7 +275,7 @@ class Peer(Closable[awaited.Peer]):
 
         Raises:
             Rejected: The handler has rejected the request, or a gRPC server's status is not OK.
-            HandlerFailure: The handler has raised an exception that is not an `Error`.
+            HandlerFailure: The handler has failed, or has not caught the error of a nested call.
             NoHandler: The peer has no handler for the subject.
             NotAuthorized: The peer does not allow this call.
             DeadlineExceeded: No reply arrived within ``timeout``.
