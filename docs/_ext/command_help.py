@@ -3,9 +3,10 @@
 import re
 
 from docutils import nodes
-from scripts.reference_tables import helps
 from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
+
+from scripts.reference_tables import helps
 
 SHARED = {
     "TLS": "TLS options",

@@ -1,4 +1,4 @@
-"""Builds the site's sidebar from the links of the index, so that pages are listed once."""
+"""Builds the site's sidebar from the index's links, so that pages are listed once."""
 
 import re
 
