@@ -6,6 +6,7 @@ import contextvars
 import math
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -13,10 +14,14 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
+from ztransport._broker.wire import READER_KEY
 from ztransport._core.progress import Watch
 from ztransport._ztransport import Notifier
+from ztransport.broker._gaps import Acknowledge
 from ztransport.topics._queue import Queue
 from ztransport.topics._subscription import Cursor
+
+STOPPING: Final = "the broker is stopping: publish and subscribe elsewhere"
 
 _PUSH_MESSAGES_MAX: Final = 4_096
 """The maximum batch of messages for one subscriber."""
@@ -113,7 +118,7 @@ class Feed:
 
 
 class Sender:
-    """Serves one subscriber's stream, whose first message has been sent.
+    """Serves one subscriber's stream.
 
     Tasks are most of the cost of a subscription's start and end. So a task starts only when the
     subscriber lacks credit, messages come in a burst, or the queue is full.
@@ -129,28 +134,60 @@ class Sender:
         self._has_ended = False
 
     @property
-    def sent_until(self) -> int:
-        """The offset of the next message to send."""
+    def _next_offset(self) -> int:
         # Subtract one: the stream's first message held the starting offset, not a queued message.
         return self._start + self._stream.sent_count - 1
 
-    async def run(self) -> None:
-        """Send messages until the subscriber finishes its side of the stream."""
+    def _acknowledging(self, acknowledge: Acknowledge) -> AbstractContextManager[None]:
+        """Forward the subscriber's acknowledgements as offsets, inside a ``with`` block."""
+        cursor, base = self._cursor, self._start - 1
+        return self._stream.on_acknowledged(lambda count: acknowledge(cursor, base + count))
+
+    async def run(self, first: bytes, acknowledge: Acknowledge) -> None:
+        """Send ``first`` and then the queue's messages, until `stop` or the subscriber's finish."""
+        with self._acknowledging(acknowledge):
+            async with serving.tasks() as self._tasks:
+                await self._stream.send(first)
+                await self._follow_queue()
+                if self._tasks.child_tasks:
+                    self.stop()
+
+    async def _follow_queue(self) -> None:
         start_watching = partial(self.start, self._watch_while_full)
-        async with serving.tasks() as self._tasks:
-            try:
-                self._queue.on_full.add(start_watching)
-                if not self._send_backlog():
-                    self.start(self.catch_up)
-                async for _ in self._stream.batches():  # Any message reports progress.
-                    for watch in self._watches.values():
-                        watch.restart()
-            finally:
-                self._has_ended = True
-                self._queue.on_full.discard(start_watching)
-                self._feed.remove(self._stream)
-            if self._tasks.child_tasks:
-                self._tasks.cancel_scope.cancel()
+        self._queue.on_full.add(start_watching)
+        try:
+            if not self._send_backlog():
+                self.start(self.catch_up)
+            async for _ in self._stream.batches():  # Any message reports progress.
+                for watch in self._watches.values():
+                    watch.restart()
+        finally:
+            self._has_ended = True
+            self._queue.on_full.discard(start_watching)
+            self._feed.remove(self._stream)
+
+    def stop(self) -> None:
+        """Make `run` return."""
+        self._tasks.cancel_scope.cancel()
+
+    async def finish(self) -> None:
+        """End the stream after `run`. The acknowledgements of the messages in flight still count.
+
+        A drain finishes a stream only if it has sent everything, so a clean end shows that nothing
+        is lost. A `ztransport.pubsub` client closes its side only when the program next reads,
+        which a shutdown must not wait for. So its stream is reset once all is acknowledged.
+        """
+        stream, self._cursor.sent_until = self._stream, self._next_offset
+        is_complete = self._next_offset == self._queue.end
+        with self._acknowledging(self._queue.acknowledge_late):
+            if stream.is_peer_finished or is_complete:
+                stream.finish()
+            if stream.is_peer_finished or (is_complete and READER_KEY not in stream.metadata):
+                await stream.acknowledged(stream.sent_count)
+                return
+            if stream.sent_count > 1:  # The first message is not one of the queue.
+                await stream.acknowledged(stream.sent_count)
+            stream.reset(zt.ShuttingDown(STOPPING).passed_on())
 
     def start(self, task: Callable[[], Awaitable[None]]) -> None:
         """Start a task that ends with the subscription. The caller may be a publish handler."""
@@ -158,7 +195,7 @@ class Sender:
 
     def _send_backlog(self) -> bool:
         """Send what the subscriber's credit allows, and return whether it is up to date."""
-        while messages := self._queue.read(self.sent_until, _PUSH_MESSAGES_MAX):
+        while messages := self._queue.read(self._next_offset, _PUSH_MESSAGES_MAX):
             if self._stream.send_many_nowait(messages) < len(messages):
                 return False
         if not self._has_ended:

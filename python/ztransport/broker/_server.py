@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from typing import Final, Unpack
 from weakref import WeakValueDictionary
 
@@ -18,8 +18,8 @@ from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
 from ztransport._public import public
 from ztransport._security import TLSConfig
-from ztransport.broker._delivery import Feed, Sender, StallRule
-from ztransport.broker._gaps import Acknowledge, Gap
+from ztransport.broker._delivery import STOPPING, Feed, Sender, StallRule
+from ztransport.broker._gaps import Gap
 from ztransport.broker._leftovers import Leftovers
 from ztransport.broker._misrouting import Misrouting
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
@@ -57,8 +57,6 @@ _PARTITION_CHOICES: Final = frozenset({"partition", "key", wire.READER_KEY})
 _DELIVERY_SHARE: Final = 0.8
 """The share of ``drain_timeout`` for delivering. Running calls and closing need the rest."""
 
-_STOPPING: Final = "the broker is stopping: publish and subscribe elsewhere"
-
 _logger = logging.getLogger("ztransport.broker")
 
 
@@ -88,8 +86,8 @@ class Broker:
         self._subscriber_grace = subscriber_grace
         self._is_draining = False
         self._has_drained = False
-        self._publishers: dict[zt.Stream, trio.CancelScope] = {}
-        self._subscribers: dict[zt.Stream, trio.CancelScope] = {}
+        self._publishers: set[trio.CancelScope] = set()
+        self._subscribers: dict[zt.Stream, Sender] = {}
         self._feeds: WeakValueDictionary[Queue, Feed] = WeakValueDictionary()
         self._departures: WeakValueDictionary[tuple[Queue, str | None], Departures] = (
             WeakValueDictionary()
@@ -107,8 +105,8 @@ class Broker:
         node.handle("epoch", lambda _: self.topics.epoch)
 
     def _publish_one(self, message: zt.Message) -> bytes:
-        if self._is_draining:
-            raise zt.ShuttingDown(_STOPPING).passed_on()
+        if self._is_draining:  # The test is inline, because a call would slow every publish.
+            self._refuse_when_draining()
         metadata = message.metadata
         self._partitions_check.check(message.peer, metadata)
         if self._misrouting.readers and message.peer not in self._layouts.unanimous:
@@ -146,9 +144,12 @@ class Broker:
         self._refuse_when_draining()
         self._partitions_check.check_stream(stream)
         self._misrouting.check_publish(bytes(stream.payload), stream.metadata)
-        using = self._using(stream.payload, stream.metadata)
-        with using as queue, _until_drained(self._publishers, stream) as scope:
-            await self._append(stream, queue)
+        with self._using(stream.payload, stream.metadata) as queue, trio.CancelScope() as scope:
+            self._publishers.add(scope)
+            try:
+                await self._append(stream, queue)
+            finally:
+                self._publishers.remove(scope)
         if scope.cancelled_caught:
             self._refuse_when_draining()
 
@@ -182,21 +183,22 @@ class Broker:
                 departures.of(stream),
                 self._subscribed(stream, queue, name) as (cursor, gap),
             ):
-                feed = self._feeds.setdefault(queue, Feed(queue, self.node))
-                sender = Sender(stream, cursor, feed, self._stall_rule)
-                start, acknowledge = cursor.offset, gap.until_reported(queue.acknowledge)
-                # A subscriber may delay its acknowledgements, where that cannot fill the queue.
-                if self._stall_rule.seconds >= _LAZY_STALL_SECONDS_MIN and not self._is_draining:
-                    hooks.permit_lazy_acknowledgements(stream, *queue.capacity)
-                with (
-                    _until_drained(self._subscribers, stream),
-                    _releasing(stream, start, acknowledge, cursor),
-                ):
-                    await stream.send(self._first_message(stream, start, gap.age))
-                    await sender.run()
-            cursor.sent_until = sender.sent_until
-            with _releasing(stream, start, queue.acknowledge_late, cursor):
-                await _finish(stream, is_complete=sender.sent_until == queue.end)
+                sender = await self._deliver(stream, queue, cursor, gap)
+            await sender.finish()
+
+    async def _deliver(self, stream: zt.Stream, queue: Queue, cursor: Cursor, gap: Gap) -> Sender:
+        """Send messages until the subscriber finishes, or a drain is over."""
+        # A subscriber may delay its acknowledgements, where that cannot fill the queue.
+        if self._stall_rule.seconds >= _LAZY_STALL_SECONDS_MIN and not self._is_draining:
+            hooks.permit_lazy_acknowledgements(stream, *queue.capacity)
+        first = self._first_message(stream, cursor.offset, gap.age)
+        feed = self._feeds.setdefault(queue, Feed(queue, self.node))
+        sender = self._subscribers[stream] = Sender(stream, cursor, feed, self._stall_rule)
+        try:
+            await sender.run(first, gap.until_reported(queue.acknowledge))
+        finally:
+            del self._subscribers[stream]
+        return sender
 
     def _check_subscriber(self, stream: zt.Stream) -> None:
         """Refuse a new subscription, unless it may read. A drain admits those of its topics."""
@@ -273,7 +275,7 @@ class Broker:
 
     def _refuse_when_draining(self) -> None:
         if self._is_draining:
-            raise zt.ShuttingDown(_STOPPING).passed_on()
+            raise zt.ShuttingDown(STOPPING).passed_on()
 
     async def drain(self, timeout: float) -> None:
         """Shut down gracefully, delivering queued messages for up to ``timeout`` seconds.
@@ -283,7 +285,7 @@ class Broker:
         messages stay in the topics.
         """
         self._is_draining = True
-        for publisher in self._publishers.values():
+        for publisher in self._publishers:
             publisher.cancel()
         for stream in self._subscribers:
             hooks.permit_lazy_acknowledgements(stream, 0, 0)
@@ -296,7 +298,7 @@ class Broker:
         self._leftovers.note_shutdown()
         self._table.set_grace(math.inf)  # The topics may outlive the event loop and its timers.
         for subscriber in self._subscribers.values():
-            subscriber.cancel()
+            subscriber.stop()
 
 
 def leftovers_of(broker: Broker) -> Leftovers:
@@ -334,48 +336,6 @@ def _tidying(table: Table) -> Iterator[None]:
         yield
     finally:
         timer.cancel()
-
-
-def _releasing(
-    stream: zt.Stream,
-    start: int,
-    acknowledge: Acknowledge,
-    cursor: Cursor,
-) -> AbstractContextManager[None]:
-    """Forward a subscriber's acknowledgements as offsets, inside a ``with`` block."""
-    # Subtract one: the stream's first message held the starting offset, not a queued message.
-    return stream.on_acknowledged(lambda count: acknowledge(cursor, start + count - 1))
-
-
-async def _finish(stream: zt.Stream, *, is_complete: bool) -> None:
-    """End a subscription's stream, after its subscriber has finished or a drain is over.
-
-    A drain finishes only a stream that ``is_complete``, so a clean end shows that nothing is lost.
-    The subscriber still reads the messages in flight, and their acknowledgements must count. A
-    `ztransport.pubsub` client closes its side only when the program next reads, which a shutdown
-    must not wait for. So its stream is reset once every message is acknowledged.
-    """
-    if stream.is_peer_finished or (is_complete and wire.READER_KEY not in stream.metadata):
-        stream.finish()
-        await stream.acknowledged(stream.sent_count)
-        return
-    if is_complete:
-        stream.finish()
-    if max(stream.acknowledged_count, 1) < stream.sent_count:  # The first message is no queued one.
-        await stream.acknowledged(stream.sent_count)
-    stream.reset(zt.ShuttingDown(_STOPPING).passed_on())
-
-
-@contextmanager
-def _until_drained(
-    scopes: dict[zt.Stream, trio.CancelScope], stream: zt.Stream
-) -> Iterator[trio.CancelScope]:
-    """Enter a cancel scope, and list it in ``scopes`` so that a drain can cancel it."""
-    with trio.CancelScope() as scopes[stream]:
-        try:
-            yield scopes[stream]
-        finally:
-            del scopes[stream]
 
 
 @public("ztransport.broker")
