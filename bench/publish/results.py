@@ -190,9 +190,12 @@ def doubts(rows: Sequence[st.Costs]) -> Iterator[str]:
 def ladder(result: Result) -> list[str]:
     """Return the paragraphs for a run of several rates: its answer, and each variant's capacity."""
     headers, rows = capacity_text.table(result.main)
+    sweep = result.main.evidence.sweep
+    for row, variant in zip(rows, sweep.by_choice(result.main.capacity), strict=True):
+        row[0] = _row_title(sweep, variant)
     titles = [words.capitalised(header) for header in headers]
     table = markdown.table_with_text_columns(titles, rows, text_columns=(0, 3))
-    remark = capacity_text.remark(result.main.evidence.sweep)
+    remark = capacity_text.remark(sweep)
     return [recommendation_text.text(result.summary, result.main), table, remark]
 
 

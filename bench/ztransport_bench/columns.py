@@ -30,6 +30,7 @@ NUMBERS = (
     "in_flight",
     "rejected",
     "bytes",
+    "server_memory_bytes",
 )
 SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p999": 0.999}
 _RESULT_KEYS = {
@@ -49,9 +50,10 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     (whether the summary uses the window), `rate_asked`, `in_flight`, `count`, `sent`, `rejected`,
     `bytes`, `seconds`, `throughput` (messages/s), `cores`, `cpu_us` and `cpu_us_<role>` (per
     message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`,
-    `unbroken` (whether it is the sustained load that ends a run), `staircase` (whether it is a step
-    of the search for capacity). A number that is not known, as a percentile of too few samples, is
-    NaN. `run.windows` has the windows as they are stored.
+    `server_memory_bytes` (read once a block), `unbroken` (whether it is the sustained load that
+    ends a run), `staircase` (whether it is a step of the search for capacity). A number that is not
+    known, as a percentile of too few samples, is NaN. `run.windows` has the windows as they are
+    stored.
     """
 
     def __init__(self, result: Result, columns: Mapping[str, Column] | None = None) -> None:

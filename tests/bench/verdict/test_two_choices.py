@@ -23,7 +23,7 @@ from tests.support.bench_choices import (
 from tests.support.bench_results import compared, result_of
 from ztransport_bench.job import Job
 from ztransport_bench.plan.settings import Settings
-from ztransport_bench.report import answer, page
+from ztransport_bench.report import answer, budget, page
 from ztransport_bench.report.charts import plots
 from ztransport_bench.report.format import table_layout, words
 from ztransport_bench.result import Result, evaluate
@@ -70,6 +70,13 @@ def test_no_sentence_sets_every_hop_beside_the_first_hop_only():
     found = answer.of(result_of(summary))
     for text in (found.recommendation, found.sections[0].remark, *found.sentences):
         assert "nginx" not in text
+
+
+def test_the_tables_of_capacity_and_advice_say_which_hops_a_variant_encrypts():
+    result = result_of(summary_of(without(GATEWAY), rates=(RATE, 2 * RATE)))
+    titles = [row[0] for row in answer.of(result).sections[0].grid.rows]
+    assert titles[-3:] == ["  nginx mesh", "First hop only", "  TLS at nginx"]
+    assert budget.advice(result, RATE, 5).count("\nFirst hop only\n  TLS at nginx") == 2
 
 
 @pytest.mark.parametrize("is_named", [False, True])

@@ -75,17 +75,28 @@ def by_variant(sweep: Sweep, closed: Sequence[Scene], is_ready: IsReady = always
         headings = _with_memory_heading(headings)
 
     rows = []
-    group = ""
-    has_groups = sweep.is_cluster and any(map(sweep.has_plaintext_inside, variants))
     for number, variant in enumerate(variants):
-        if has_groups and sweep.choice_of(variant) != group:
-            group = sweep.choice_of(variant)
-            rows.append([GROUP_TITLES[group], *("" for _ in headings)])
-        indent = "  " if group else ""
-        rows.append([indent + row_name(sweep, variant), *(column[number] for column in texts)])
-
+        rows.append([row_name(sweep, variant), *(column[number] for column in texts)])
+    grid = grouped(sweep, variants, Grid(["", *headings], rows))
     remark = " ".join(_remarks(sweep, columns, variants))
-    return Table(Grid(["", *headings], rows), remark, [cell for column in table for cell in column])
+    return Table(grid, remark, [cell for column in table for cell in column])
+
+
+def grouped(sweep: Sweep, variants: Sequence[str], grid: Grid) -> Grid:
+    """Title the rows of a cluster's variants by the hops that they encrypt, if any leaves one out.
+
+    `grid` has a row for each of `variants`, which are in the order of `Sweep.by_choice`.
+    """
+    if not (sweep.is_cluster and any(map(sweep.has_plaintext_inside, variants))):
+        return grid
+    rows = []
+    group = ""
+    for variant, (name, *texts) in zip(variants, grid.rows, strict=True):
+        if sweep.choice_of(variant) != group:
+            group = sweep.choice_of(variant)
+            rows.append([GROUP_TITLES[group], *("" for _ in texts)])
+        rows.append([f"  {name}" if group else name, *texts])
+    return Grid(grid.headers, rows)
 
 
 def memory_texts(sweep: Sweep, variants: Sequence[str]) -> list[str]:
