@@ -39,6 +39,7 @@ from ztransport_bench.servers import (
 from ztransport_bench.servers.client_answers import Answers
 from ztransport_bench.servers.client_window import NO_CALL, SECOND_NS, Caller, Window
 
+PARAMETERS = "define it as client(node, connect), and let it return or yield call(number)"
 NO_SIZE = (
     "it has no parameter `size` for the bytes of --size or --sizes: define it as "
     "client(node, connect, size), or leave that option out"
@@ -98,7 +99,10 @@ class _Process:
             self._report_failure(str(error).removeprefix(f"{self._handler.title}: "))
         is_guess = self._loop and not self._handler.loop
         is_wrong = is_guess and mistakes.needs_other_loop(error, self._loop)
-        self._report_failure(user_code.described(error), self._loop if is_wrong else None)
+        text = user_code.described(error).rstrip()
+        if isinstance(error, TypeError) and mistakes.TRACEBACK not in text:  # Its code never ran.
+            text += f"; {PARAMETERS}"
+        self._report_failure(text, self._loop if is_wrong else None)
 
     def _report_failure(self, text: str, wrong_loop: str | None = None) -> None:
         self._reply({"event": "failed", "error": text.rstrip(), "wrong_loop": wrong_loop})

@@ -279,6 +279,7 @@ def test_a_clients_late_calls_are_no_sign_of_a_busy_machine(custom):
         ("never_calls", "its calls never reach the server"),
         ("calls_nothing_known", "NoHandler"),
         ("returns_nothing", "it must return or yield an async function"),
+        ("setup", r"takes 1 positional argument.*define it as client\(node, connect\)"),
         ("exits", "it ended with status 7"),
         ("missing", "mine has no missing"),
     ],
