@@ -155,7 +155,7 @@ class ReadAhead:
     async def _watch(self) -> None:
         """Deliver messages to a thread that keeps up with them, which saves it a visit for each.
 
-        This ends as soon as the thread is busy, and leaves gaps and errors to the next visit.
+        The task ends as soon as the thread is busy. The next visit handles gaps and errors.
         """
         merge = self._merge
         try:
@@ -200,11 +200,11 @@ class ReadAhead:
 
     def unsubscribe(self) -> None:
         """Give up the place at the broker."""
-        self._loop.run(self._leave)
+        self._loop.run(self._unsubscribe)
 
-    async def _leave(self) -> None:
+    async def _unsubscribe(self) -> None:
         self._flush()
-        await self._merge.leave()
+        await self._merge.unsubscribe()
 
 
 @public("ztransport.pubsub.sync")

@@ -81,7 +81,7 @@ class Outstanding:
     def __init__(self, *, hold: bool) -> None:
         self._hold, self._is_batch = hold, False
         self.receipts: dict[int, Receipt] = {}
-        """By the identity of the delivery, because hashing a large one is slow."""
+        """The key is the identity of the delivery, because hashing a large payload is slow."""
 
     def add_single(self, receipt: Receipt) -> None:
         """Record that the program gets one message."""

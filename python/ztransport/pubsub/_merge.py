@@ -23,7 +23,7 @@ from ztransport.pubsub._source import Server, Source, node_of
 from ztransport.pubsub._turns import Turns
 
 _PROGRESS_SECONDS: Final = 0.5
-"""How often the partitions that await their turn tell their brokers that the subscriber works."""
+"""How often the partitions that await their turn report progress to their brokers."""
 
 _SILENCE_SECONDS: Final = 2.0
 """How long `subscribe` waits for an unresponsive broker, once another has accepted."""
@@ -76,7 +76,7 @@ class Merge:
         """The tasks that wait for a message."""
         self._report_at = 0.0
         self._error: Exception | None = None
-        self._is_leaving = self.is_closed = False
+        self._is_unsubscribing = self.is_closed = False
         self._is_halted = False
         """Whether `take` returns nothing: there is an error, or the subscription is ending."""
 
@@ -177,7 +177,7 @@ class Merge:
     async def wait_for_message(self, until: Callable[[], bool] = bool) -> Delivery | None:
         """Return the next message, or `None` at the end. Several tasks get theirs in turn.
 
-        It also returns `None` if ``until`` returns true after a gap.
+        The call also returns `None` if ``until`` returns true after a gap.
         """
         turns = self.turns
         while turns.is_taken:
@@ -187,7 +187,7 @@ class Merge:
             while (delivery := self.take()) is None and not self.is_closed:
                 if self._error is not None:
                     raise self._error
-                if self._is_leaving or not self._ready:
+                if self._is_unsubscribing or not self._ready:
                     self._reopen_ended()
                     await self.changed.wait()
                 elif self.readers[self._ready[0]].must_resume:
@@ -325,28 +325,28 @@ class Merge:
                 await self._source.query_partitions()
                 self.changed.notify()
 
-    async def leave(self) -> None:
+    async def unsubscribe(self) -> None:
         """Unsubscribe from all partitions. If that is cancelled, the subscription continues."""
-        while self._is_leaving:
+        while self._is_unsubscribing:
             await self.changed.wait()
         if self.is_closed:
             return
-        self._is_leaving = self._is_halted = True
+        self._is_unsubscribing = self._is_halted = True
         try:
             for reader in self.readers:
-                reader.begin_leaving()
+                reader.begin_unsubscribing()
             for number, reader in enumerate(self.readers):
-                while not (await reader.try_leaving() or self.is_closed):
+                while not (await reader.try_unsubscribing() or self.is_closed):
                     self._ended.add(number)
                     await self._wait_for_change()
             self.close()
         finally:
-            self._stop_leaving()
+            self._end_unsubscribing()
 
-    def _stop_leaving(self) -> None:
-        self._is_leaving, self._is_halted = False, self.is_closed or self._error is not None
+    def _end_unsubscribing(self) -> None:
+        self._is_unsubscribing, self._is_halted = False, self.is_closed or self._error is not None
         for number, reader in enumerate(self.readers):
-            reader.stay()
+            reader.cancel_unsubscribing()
             self._ended.add(number)
         self.changed.notify()
 
@@ -374,7 +374,7 @@ async def open_merge(
 ) -> AsyncIterator[Merge]:
     """Subscribe during the block: to one partition, or to all if that is `None` or ``"all"``."""
     start = await _positions.prepare(source, partition, position)
-    # The loop's background tasks, because a nursery would wrap the block's exceptions in a group.
+    # The merge uses the loop's background tasks: a nursery would put the block's errors in a group.
     async with base.running().serving(None) as loop:
         with closing(Merge(source, start, on_gap, loop)) as merge:
             await merge.begin(None if partition == "all" else partition)

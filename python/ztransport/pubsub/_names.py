@@ -17,22 +17,22 @@ _NAME_BYTES_MAX: Final = 255
 """The maximum length of ``NODE_ID#NAME``, which is the longest that a broker can declare."""
 
 _CLOSING_SECONDS: Final = 1.0
-"""How long `subscribe` waits for another block of its name, which may just have been cancelled."""
+"""How long `subscribe` waits for another reader of its name, which may just have been cancelled."""
 
 
-class _Block(NamedTuple):
+class _Claim(NamedTuple):
     """What a running `subscribe` call reads. Without a partition, it reads all."""
 
     server: Server
     partition: str | None
 
-    def overlaps(self, other: _Block) -> bool:
+    def overlaps(self, other: _Claim) -> bool:
         partitions = {self.partition, other.partition}
         return self.server is other.server and (None in partitions or len(partitions) == 1)
 
 
-_block_numbers: Final = itertools.count(1)
-_open_blocks: Final[dict[tuple[object, bytes, str], dict[int, _Block]]] = {}
+_claim_numbers: Final = itertools.count(1)
+_claims: Final[dict[tuple[object, bytes, str], dict[int, _Claim]]] = {}
 """The running `subscribe` calls, by node, topic and name, and then by their numbers."""
 
 
@@ -53,29 +53,29 @@ async def claim(
 ) -> AsyncIterator[dict[str, bytes]]:
     """Be the only reader of a name during the block, and yield the metadata that identifies it.
 
-    Two peers may lead to different brokers. So the metadata lists the name's blocks at other peers,
+    Two peers may lead to different brokers. So the metadata lists the name's calls at other peers,
     and a broker that has one of those refuses this one.
     """
     identity = {wire.SUBSCRIBER_KEY: _full_name(server, name)} if name else {}
     key = token_of(server) or server, encoded(topic), name
-    block = _Block(server, None if partition is None else str(partition))
+    wanted = _Claim(server, None if partition is None else str(partition))
     deadline = now() + _CLOSING_SECONDS
-    while any(map(block.overlaps, _open_blocks.get(key, {}).values())):
+    while any(map(wanted.overlaps, _claims.get(key, {}).values())):
         if now() >= deadline:
             raise _taken(topic, name)
         await base.running().sleep(PAUSE_SECONDS_MIN)
-    number, blocks = next(_block_numbers), _open_blocks.setdefault(key, {})
+    number, claims = next(_claim_numbers), _claims.setdefault(key, {})
     if token := token_of(server):
-        others = [other for other in blocks if blocks[other].server is not server]
+        others = [other for other in claims if claims[other].server is not server]
         numbers = (*others[: wire.OPEN_READERS_MAX - 1], number)
         identity[wire.READER_KEY] = wire.ReaderId(token, number, numbers).encode()
-    blocks[number] = block
+    claims[number] = wanted
     try:
         yield identity
     finally:
-        del blocks[number]
-        if not blocks:
-            del _open_blocks[key]
+        del claims[number]
+        if not claims:
+            del _claims[key]
 
 
 def _taken(topic: str, name: str) -> zt.ConfigurationError:

@@ -67,7 +67,7 @@ class Feed:
 class Reader:
     """Reads one partition: read `feed`, call `resume` if it `must_resume`, and `reopen` it.
 
-    Another task may reopen it, because that consumes no message and calls no user code.
+    Another task may call `reopen`, because that consumes no message and calls no user code.
 
     A reader without a position cannot count what it has missed. If it reaches its broker *late*,
     others may have consumed messages that were queued after `subscribe` was called. It then asks
@@ -82,7 +82,7 @@ class Reader:
         self._source, self._on_gap = source, on_gap
         self._partition = str(partition).encode()
         self.cursor = Cursor(*POSITION.unpack(position)) if position else Cursor(0, b"")
-        """Its epoch is empty while the position is unknown."""
+        """The cursor's epoch is empty while the position is unknown."""
         self.feed: Feed | None = None
         self._successors: deque[Feed] = deque()
         """The streams that follow a gap. Each is read once those before it are exhausted."""
@@ -91,7 +91,7 @@ class Reader:
         self._retry_at = -math.inf
         self._reported = -1
         """The committed offset at the last call of `report_progress`."""
-        self._is_late = self._has_begun = self._has_left = False
+        self._is_late = self._has_begun = self._has_unsubscribed = False
         source.add_readers(1)
 
     @property
@@ -107,7 +107,7 @@ class Reader:
     def note_end(self) -> bool:
         """Record that the newest stream may have ended, and return whether a new one is needed."""
         if (feed := self.newest) is None:
-            return not self._has_left
+            return not self._has_unsubscribed
         if not feed.has_ended() or feed.is_finished:
             return False
         feed.offset_at_end = min(feed.offset_at_end, feed.offset)
@@ -137,9 +137,10 @@ class Reader:
                 feed.offset += 1
 
     def report_progress(self, *, has_unread: bool) -> None:
-        """Tell the broker that the subscriber is at work, if this partition only awaits its turn.
+        """Report to the broker that the subscriber is busy, if this partition only awaits its turn.
 
-        A message that later ones have overtaken may be forgotten, so the broker gets no excuse.
+        If later messages are acknowledged, the program may have forgotten an earlier one. The
+        reader then reports no progress, so that the broker cuts it off when its queue is full.
         """
         cursor, feed = self.cursor, self.feed
         is_stalled, self._reported = cursor.committed == self._reported, cursor.committed
@@ -243,7 +244,7 @@ class Reader:
         self._source.abandon(feed.stream)
 
     async def resume(self) -> None:
-        """Switch to the next stream, and report its gap, or leave that to `Source.raise_losses`."""
+        """Switch to the next stream, and report its gap or record it for `Source.raise_losses`."""
         feed = self._successors[0]
         if feed.dropped:
             with suppress(zt.Error):  # The broker reports the loss to each new stream until then.
@@ -280,27 +281,27 @@ class Reader:
         is_same_epoch = self.cursor.epoch == feed.epoch
         return max(0, feed.offset - self.cursor.next_offset) if is_same_epoch else None
 
-    def begin_leaving(self) -> None:
+    def begin_unsubscribing(self) -> None:
         """Ask the broker to end the subscription, if there is a stream to it."""
         if (feed := self.newest) is not None and not feed.has_ended():
             with suppress(*INTERRUPTED):
                 feed.stream.finish()
                 feed.is_finished = True
 
-    async def try_leaving(self) -> bool:
+    async def try_unsubscribing(self) -> bool:
         """Return whether the broker has ended the subscription. If not, this needs a new stream."""
-        self.begin_leaving()
+        self.begin_unsubscribing()
         if (feed := self.newest) is not None and feed.is_finished:
             with suppress(*INTERRUPTED):
                 async for _ in feed.stream.batches(hold=True):
                     pass
-                self._has_left = True
+                self._has_unsubscribed = True
             self._drop_finished()
-        return self._has_left
+        return self._has_unsubscribed
 
-    def stay(self) -> None:
-        """Undo `begin_leaving`, so that the next stream continues the subscription."""
-        self._has_left = False
+    def cancel_unsubscribing(self) -> None:
+        """Undo `begin_unsubscribing`, so that the next stream continues the subscription."""
+        self._has_unsubscribed = False
         self._drop_finished()
 
     def _drop_finished(self) -> None:

@@ -119,7 +119,7 @@ _readers: Final[WeakKeyDictionary[Server, int]] = WeakKeyDictionary()
 
 
 class _Attempt:
-    """The effort to subscribe to one partition, over all its retries."""
+    """The state of subscribing to one partition, over all retries."""
 
     def __init__(self) -> None:
         self.unanswered: dict[zt.Peer, zt.Stream] = {}
@@ -159,7 +159,7 @@ class Source:
         self.misrouting: zt.Rejected | None = None
         """A broker's report of hidden messages, which the subscriber has yet to raise."""
         self._attempts: dict[bytes, _Attempt] = {}
-        """By partition."""
+        """The running attempts, by partition."""
         self._reached: set[bytes] = set()
         """The partitions that have accepted a stream."""
         self._crashed: deque[bytes] = deque(maxlen=256)
@@ -311,7 +311,7 @@ class Source:
         return stream, first
 
     def end_attempt(self, partition: bytes, *, is_subscribed: bool) -> None:
-        """End the effort to subscribe to a partition, and its unanswered streams."""
+        """Stop subscribing to a partition, and end its unanswered streams."""
         if (attempt := self._attempts.pop(partition, None)) is not None:
             for stream in attempt.remove_others(()):
                 self.abandon(stream)
@@ -340,7 +340,7 @@ class Source:
                 PAUSE_SECONDS_MIN
             ):
                 raise
-            # A query runs beside partition 0's attempt, which reports the same outage.
+            # A query runs alongside partition 0's attempt, which reports the same outage.
             if not wire.is_partitions_query(sent):
                 self._note_failure(sent["partition"], error)
         on_failure()

@@ -135,7 +135,7 @@ class Subscriber:
 
         Any task of the same event loop may call it. It acknowledges nothing.
         """
-        await self._merge.leave()
+        await self._merge.unsubscribe()
 
     def _warn_of_unacknowledged(self, topic: str) -> None:
         self._record_last()

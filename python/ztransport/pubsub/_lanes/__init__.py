@@ -8,5 +8,5 @@ messages in order through retries, although a window of them is in flight:
 2. The client opens a lane, or moves it to another gateway, only while none of its calls is running.
 3. Meanwhile, refused and new calls are held in the order in which they began.
 
-Delivery comes first: a group's lane leaves its running calls behind on a path that has failed.
+Delivery comes first: a group's lane does not wait for its running calls on a path that has failed.
 """

@@ -38,7 +38,7 @@ UNTRACED_REQUEST: Final = unless_replaced(Peer.request)
 
 
 class Publish(Ticket):
-    """A call through a peer. It keeps its place between attempts, until `release`."""
+    """A call through a peer. It keeps its rank between attempts, until `release`."""
 
     __slots__ = ("_began", "_failure", "_lanes", "_needs_timer", "_server")
 
@@ -60,7 +60,7 @@ class Publish(Ticket):
             lanes.timeout_max = timeout
 
     def take_over(self, ticket: Ticket, began: float, error: Error) -> None:
-        """Continue a call that was sent with a bare ticket. The next `attempt` deals with it."""
+        """Continue a call that was sent with a bare ticket. The next `attempt` handles it."""
         self.lane, self.serial = ticket.lane, ticket.serial
         self.deadline -= self._began - began
         self._began = began
@@ -71,7 +71,7 @@ class Publish(Ticket):
         self, payload: Payload, metadata: Metadata | None, timeout: float | None
     ) -> bytes:
         """Wait for the call's turn, and send it. This raises like `Peer.request`."""
-        peer, lanes, left = self._server, self._lanes, timeout
+        peer, lanes, seconds_left = self._server, self._lanes, timeout
         try:
             if self._failure:
                 raise self._failure.pop()  # A variable would form a cycle with the traceback.
@@ -81,11 +81,11 @@ class Publish(Ticket):
                     lane.running.add(self)
                 else:
                     payload = snapshot(payload)
-                    subject, left = await self._start(), self._left()
+                    subject, seconds_left = await self._start(), self._seconds_left()
                     self._bypass_if_plain(subject)
                 waiter = None
                 try:
-                    waiter = peer._request(subject, payload, left, metadata)
+                    waiter = peer._request(subject, payload, seconds_left, metadata)
                     await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
                     reply: bytes = waiter.unwrap()
                     if self.lane.is_in_doubt:
@@ -120,7 +120,7 @@ class Publish(Ticket):
         """Whether the program has ended its calls, so that none is retried."""
         return (node := node_of(self._server)) is not None and node._has_stopped_calling
 
-    def _left(self) -> float:
+    def _seconds_left(self) -> float:
         return max(0.0, self.deadline - monotonic())
 
     def _subject(self) -> str | None:
@@ -143,7 +143,7 @@ class Publish(Ticket):
                     await (self._sleep() if self._needs_timer else self._woken())
                 elif lane.outage is not None and self._is_out_of_time():
                     self.release()
-                    await base.running().sleep(self._left())
+                    await base.running().sleep(self._seconds_left())
                     raise self._overdue()
                 elif (subject := self._subject()) is not None:
                     lane.running.add(self)
@@ -179,7 +179,7 @@ class Publish(Ticket):
 
     def _is_out_of_time(self) -> bool:
         """Whether an attempt would probably time out, and so leave the outcome unknown."""
-        return self._left() < min((monotonic() - self._began) / 4, _ATTEMPT_SECONDS)
+        return self._seconds_left() < min((monotonic() - self._began) / 4, _ATTEMPT_SECONDS)
 
     def _overdue(self) -> Error:
         if self.lane.outage is not None:
@@ -192,16 +192,18 @@ class Publish(Ticket):
         return self.notifier.wait()
 
     async def _sleep(self, seconds: float = math.inf) -> None:
-        await base.running().wait_bounded(self._woken(), min(seconds, self._left()), shield=False)
+        await base.running().wait_bounded(
+            self._woken(), min(seconds, self._seconds_left()), shield=False
+        )
         self.notifier = None
-        if not self._left():
+        if not self._seconds_left():
             raise self._overdue()
 
     async def _wait_for_running(self) -> None:
         await self._sleep()
 
     async def _open(self) -> None:
-        await self._open_at(self._server, self._left())
+        await self._open_at(self._server, self._seconds_left())
 
     async def _open_at(self, peer: Peer, seconds: float) -> None:
         """Open the lane at a peer, and adopt that peer's layout."""
@@ -229,7 +231,7 @@ class Publish(Ticket):
         lane = self._lanes.of(self.number)
         if not lane.held or lane.running or peer in lane.openings or peer in lane.subjects:
             return
-        with suppress(Error):  # The held calls meet the same error, and deal with it.
+        with suppress(Error):  # The held calls meet the same error, and handle it.
             waiter = lane.openings[peer] = self._request_opening(peer, None)
             try:
                 await self._adopt(peer, waiter, source)

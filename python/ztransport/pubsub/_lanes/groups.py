@@ -49,7 +49,7 @@ class GroupPublish(Publish):
         self, payload: Payload, metadata: Metadata | None, timeout: float | None
     ) -> bytes:
         """Wait for the call's turn, and send it. This retries and raises like `Group.request`."""
-        pool, lanes, left = self._server._pool, self._lanes, timeout
+        pool, lanes, seconds_left = self._server._pool, self._lanes, timeout
         payload = payload if type(payload) is bytes else frozen(pool, payload)
         self._timeout, self._open_seconds = timeout, PATIENCE_SECONDS
         self._retries: Call | None = None
@@ -74,13 +74,13 @@ class GroupPublish(Publish):
                     lane.running.add(self)
                     lane.flowing = None if lane.outage else subject
                 else:
-                    subject, left = await self._start(), self._left()
+                    subject, seconds_left = await self._start(), self._seconds_left()
                 replica, waiter = self.lane.replica, None
                 assert replica is not None
                 assert replica.peer is not None
                 peer = replica.peer
                 try:
-                    waiter = begin(pool, replica, subject, payload, left, metadata)
+                    waiter = begin(pool, replica, subject, payload, seconds_left, metadata)
                     await (waiter.future or waiter)
                     reply: bytes = waiter.unwrap()
                 except Error as error:
@@ -225,7 +225,7 @@ class GroupPublish(Publish):
         )
 
     async def _wait_for_running(self) -> None:
-        """Wait for the running calls, or leave them behind if their path has failed."""
+        """Wait for the running calls, or stop waiting for them if their path has failed."""
         await self._sleep(JITTER_SECONDS)  # Most late replies arrive now, and save the probes.
         lane, replica, pool = self.lane, self.lane.replica, self._server._pool
         if replica is None or not lane.running or self._subject() is not None:
@@ -247,7 +247,7 @@ class GroupPublish(Publish):
         """Compare the paths, unless that was done within ``seconds``. Return whether it was due."""
         if is_due := monotonic() - self.lane.paths.compared_at >= seconds:
             # On the plain subject, the call that holds up the lane may be for another broker.
-            oldest = min(self.lane.running, key=lambda one: one.serial, default=self)
+            oldest = min(self.lane.running, key=lambda ticket: ticket.serial, default=self)
             _compare(self._server._pool, self.lane, lane_wire.NUMBER.pack(oldest.number))
         return is_due
 
@@ -259,13 +259,13 @@ class GroupPublish(Publish):
             return
         began = monotonic()
         try:
-            await self._open_at(pool.usable(replica), min(self._open_seconds, self._left()))
+            await self._open_at(pool.usable(replica), min(self._open_seconds, self._seconds_left()))
             self.lane.round_trip = monotonic() - began
         except Error as error:
             error.retry = "not_started"
             self.stop()
             call.report(replica, replica.peer, error)
-            if isinstance(error, DeadlineExceeded) and self._left():
+            if isinstance(error, DeadlineExceeded) and self._seconds_left():
                 self._open_seconds *= 2
             elif not call.retries(replica, error):
                 raise
@@ -291,11 +291,16 @@ def _has_unread_replies(replica: Replica) -> bool:
 
 def _compare(pool: Pool, lane: Lane, payload: bytes) -> None:
     """Probe a lane's broker through all gateways, in the background."""
-    replicas, now = [one for one in pool.replicas.values() if one.is_connected], monotonic()
-    if any(one.peer in _shallow for one in replicas):
+    replicas, now = (
+        [replica for replica in pool.replicas.values() if replica.is_connected],
+        monotonic(),
+    )
+    if any(replica.peer in _shallow for replica in replicas):
         payload = b""  # That gateway would otherwise win whenever the broker pauses.
     # The lane is not open at a gateway that has reconnected, so that one gets another chance.
-    lane.paths.hanging = {one for one in lane.paths.hanging if one.peer in lane.subjects}
+    lane.paths.hanging = {
+        replica for replica in lane.paths.hanging if replica.peer in lane.subjects
+    }
     for replica in lane.paths.compare(replicas, now):
         pool.tasks.start(_probe, pool, lane, replica, payload, now)
 

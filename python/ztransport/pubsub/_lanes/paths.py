@@ -22,7 +22,7 @@ JITTER_SECONDS: Final = 0.003
 
 PATIENCE_SECONDS: Final = 1.0
 """How long a path may take to respond, which allows for a few retransmissions. It is also the
-interval of comparisons while no call waits for one.
+interval of comparisons while no call waits for replica.
 """
 
 _SLOW_SECONDS: Final = 0.03
@@ -64,12 +64,14 @@ class Paths:
             self.hanging.clear()
         self._preferred = set(replicas) - self.hanging
         excluded = self.excluded()
-        replicas = [one for one in replicas if one not in excluded]
-        self.avoided = {one: at for one, at in self.avoided.items() if one in replicas}
+        replicas = [replica for replica in replicas if replica not in excluded]
+        self.avoided = {replica: at for replica, at in self.avoided.items() if replica in replicas}
         self._broken.intersection_update(replicas)
         self._slow.intersection_update(self.avoided)
-        self.probed = {one: at for one, at in self.probed.items() if now - at < PATIENCE_SECONDS}
-        due = [one for one in replicas if one not in self.probed]
+        self.probed = {
+            replica: at for replica, at in self.probed.items() if now - at < PATIENCE_SECONDS
+        }
+        due = [replica for replica in replicas if replica not in self.probed]
         self.probed.update(dict.fromkeys(due, now))
         self.compared_at = now
         return due
@@ -113,23 +115,27 @@ class Paths:
             self.hanging.clear()
 
     def worse(self, replicas: Collection[Replica]) -> Collection[Replica]:
-        """Return the gateways to leave for a better one.
+        """Return the gateways to avoid in favour of a better one.
 
         An ejected gateway may pass probes and fail calls, so it does not beat a slow path. It beats
         a broken one, because the cause may be its path to another broker.
         """
         if not (bad := self.excluded().union(self.avoided)):
             return ()
-        good = [one for one in replicas if one.is_connected and one not in bad]
-        if any(not one.is_ejected for one in good):
+        good = [replica for replica in replicas if replica.is_connected and replica not in bad]
+        if any(not replica.is_ejected for replica in good):
             return bad
         return self._broken.intersection(self.avoided) if good else ()
 
     def newly_worse(self, replicas: Collection[Replica]) -> dict[Replica, str]:
-        """Return the reason for leaving each of the `worse` gateways, once until it recovers."""
+        """Return the reason for avoiding each of the `worse` gateways, once until it recovers."""
         self._reported &= self.hanging.union(self.avoided)
-        reasons = {one: self._reason(one) for one in self.worse(replicas)}
-        new = {one: why for one, why in reasons.items() if why and one not in self._reported}
+        reasons = {replica: self._reason(replica) for replica in self.worse(replicas)}
+        new = {
+            replica: why
+            for replica, why in reasons.items()
+            if why and replica not in self._reported
+        }
         self._reported.update(new)
         return new
 

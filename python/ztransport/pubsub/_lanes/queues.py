@@ -33,7 +33,7 @@ _BATCH_MAX: Final = 1_024
 
 
 class Ticket:
-    """One call's place in its lane, over all its attempts."""
+    """One call's rank in its lane, over all its attempts."""
 
     __slots__ = ("_node", "deadline", "is_held", "lane", "notifier", "number", "serial", "subject")
 
@@ -222,7 +222,7 @@ class Lanes:
             return
         old = self.by_broker.values()
         self.partitions, self.brokers, self.by_broker = partitions, brokers, defaultdict(Lane)
-        tickets = (one for lane in old for one in (*lane.running, *lane.held))
+        tickets = (ticket for lane in old for ticket in (*lane.running, *lane.held))
         for ticket in sorted(tickets, key=_SERIAL):
             lane = self.of(ticket.number)
             if ticket.is_held:
