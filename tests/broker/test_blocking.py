@@ -239,7 +239,7 @@ def read_as_it_arrives(peer, jobs):
 
 
 def test_a_subscriber_that_keeps_up_does_not_visit_the_loop_for_each_message(peer, monkeypatch):
-    monkeypatch.setattr("ztransport.pubsub._blocking._AHEAD_SECONDS", 1e-9)  # As after long pauses.
+    monkeypatch.setattr("ztransport.pubsub._read_ahead._AHEAD_SECONDS", 1e-9)  # As after pauses.
     with subscribe(peer, "jobs") as jobs:
         monkeypatch.setattr(jobs._ahead, "_fetch", fetch := mock.Mock(wraps=jobs._ahead._fetch))
         for number in range(10):

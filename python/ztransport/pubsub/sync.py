@@ -24,9 +24,10 @@ import ztransport.sync as zt
 from ztransport._buffers import snapshot
 from ztransport.config import check_seconds
 from ztransport.pubsub import _client
-from ztransport.pubsub._blocking import ReadAhead, Subscriber
+from ztransport.pubsub._blocking import Subscriber
 from ztransport.pubsub._deliveries import Delivery
 from ztransport.pubsub._lanes import threads
+from ztransport.pubsub._read_ahead import ReadAhead
 from ztransport.pubsub._routes import route
 from ztransport.pubsub._source import encoded
 from ztransport.sync._loop import BackgroundLoop, OwnTimeout, retire_if_unused, time_left
