@@ -116,7 +116,8 @@ async def test_a_polling_subscriber_logs_an_outage_once(caplog):
     assert caplog.text.count("cannot subscribe") == caplog.text.count("to 't' again") == 1
 
 
-async def test_a_subscriber_does_not_stay_with_a_frozen_spare_gateway():
+@pytest.mark.parametrize("is_gateway_down", [False, True])
+async def test_a_subscriber_does_not_stay_with_a_frozen_spare_gateway(is_gateway_down):
     limits = zt.Limits(liveness_timeout_ms=3_600_000)
     settings = {"cluster": roles.CLUSTER, "tls": None, "limits": limits, "drain_timeout": 0}
     async with AsyncExitStack() as stack:
@@ -135,11 +136,11 @@ async def test_a_subscriber_does_not_stay_with_a_frozen_spare_gateway():
         await until(lambda: sum(peer._streams_open for peer in group.peers.values()) == 1)
         spare, used = sorted(backs, key=lambda front: group.peers[front.address]._streams_open)
         spare.stall()
-        backs[used].cut()
+        (broken := used if is_gateway_down else backs[used]).cut()
         while not group.peers[spare.address]._streams_open:
             with trio.move_on_after(0.1):
                 await poll(messages)
-        backs[used].restore()
+        broken.restore()
         await publish(await node.connect(broker.node.address), "t", b"tea")
         assert (await poll(messages)).payload == b"tea"
         spare.restore()

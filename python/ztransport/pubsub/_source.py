@@ -144,6 +144,7 @@ class Source:
     ) -> None:
         self.server, self.topic, self._identity, self._pause = server, topic, identity, pause
         self._is_durable, self._is_closed = durable, False
+        self._is_group = not hasattr(server, "is_up")  # Naming `Group` would import its package.
         self.warnings = _warnings.setdefault(server, Warnings())
         self.is_established = False
         """Whether `subscribe` has returned its subscriber."""
@@ -274,31 +275,33 @@ class Source:
     ) -> tuple[zt.Stream, bytes]:
         for stream in attempt.remove_others(peers):
             self.abandon(stream)
-        # A spare gateway that is frozen must not keep the subscriber from the preferred one.
-        *others, last = zip(peers, [math.inf] + [self._pause] * len(peers), strict=False)
-        for peer, seconds in others:
+        *others, last = peers
+        for peer in others:
             with suppress(zt.Error):
-                return await self._open_at(attempt, metadata, peer, seconds)
-        return await self._open_at(attempt, metadata, *last)
+                return await self._open_at(attempt, metadata, peer)
+        return await self._open_at(attempt, metadata, last)
 
     async def _open_at(
-        self, attempt: _Attempt, metadata: Mapping[str, bytes], peer: zt.Peer, seconds: float
+        self, attempt: _Attempt, metadata: Mapping[str, bytes], peer: zt.Peer
     ) -> tuple[zt.Stream, bytes]:
         try:
-            return await self._open_once(attempt, metadata, peer, seconds)
+            return await self._open_once(attempt, metadata, peer)
         except zt.Rejected as error:
             self.note_misrouting(error)
-        return await self._open_once(attempt, metadata, peer, seconds)
+        return await self._open_once(attempt, metadata, peer)
 
     async def _open_once(
-        self, attempt: _Attempt, metadata: Mapping[str, bytes], peer: zt.Peer, seconds: float
+        self, attempt: _Attempt, metadata: Mapping[str, bytes], peer: zt.Peer
     ) -> tuple[zt.Stream, bytes]:
-        """Return a stream and its first message. After ``seconds``, it stays ``unanswered``."""
+        """Return a stream and its first message. A spare gateway's may stay ``unanswered``."""
         if (stream := attempt.unanswered.get(peer)) is None:
             stream = await peer.open_stream("subscribe", self._name, metadata=metadata)
             attempt.unanswered[peer] = stream
-        if seconds < math.inf and not await _is_readable_within(stream, seconds):
-            raise zt.DeadlineExceeded("the gateway has not answered the subscription yet")
+        while self._is_group and not await _is_readable_within(stream, self._pause):
+            # A gateway that is frozen must not keep the subscriber from the preferred one, which
+            # may also return during this wait.
+            if peer is not self._peers(metadata["partition"])[0]:
+                raise zt.DeadlineExceeded("the gateway has not answered the subscription yet")
         try:
             if (first := await anext(stream, None)) is None:
                 raise zt.ShuttingDown("the broker has ended the subscription")  # noqa: TRY301
@@ -324,10 +327,11 @@ class Source:
         Successive subscriptions to a partition prefer the same gateway. Through another, a new one
         could reach the broker before the last acknowledgement of its predecessor.
         """
-        if hasattr(self.server, "is_up"):  # It is a peer. Naming `Group` would import that.
+        if not self._is_group:
             return [cast("zt.Peer", self.server)]
-        first = self.server.peer_for(token_of(self.server) + self._name + partition)
-        return [first, *(peer for peer in self.server.peers.values() if peer is not first)]
+        group = cast("zt.Group", self.server)
+        first = group.peer_for(token_of(group) + self._name + partition)
+        return [first, *(peer for peer in group.peers.values() if peer is not first)]
 
     async def open_patiently(
         self, metadata: Callable[[], Mapping[str, bytes]], on_failure: Callable[[], object]
