@@ -161,7 +161,13 @@ class Error(Exception):
     def _for_caller(self, is_exposed: bool = False) -> "Error":
         """Return what the caller of a handler gets if that raises this error."""
         if not self._has_escaped():
-            return self
+            if self._is_deliberate or self._is_passed_on or is_exposed:
+                return self
+            # A forward has failed at once. The text names the next hop, so only the cause is sent,
+            # as the engine does for a forward that fails later.
+            sent = Error(self.cause, self.retry)
+            sent.fault_code = self.fault_code
+            return sent.passed_on()
         # The text may name internal services. That of `NotSupported` is about the handler's code.
         has_text = is_exposed or isinstance(self, NotSupported)
         text = f"{_NESTED_FAILURE}: {self.text}" if has_text else _NESTED_FAILURE

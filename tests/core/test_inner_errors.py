@@ -135,6 +135,16 @@ async def test_the_addresses_of_a_group_that_is_down_are_logged_and_hidden_from_
     assert "the handler of 'work' failed" in caplog.text
 
 
+async def test_a_forward_that_fails_at_once_is_retry_safe_and_names_no_next_hop():
+    async with pair(TrioBackend()) as (server, peer):
+        closed = await server.connect(server.address, pooled=False)
+        await closed.aclose()
+        server.handle("work", lambda message: message.forward(closed))
+        with pytest.raises(zt.ConnectionLost) as raised:
+            await peer.request("work", b"")
+    assert (raised.value.text, raised.value.retry_safe) == ("this side closed the connection", True)
+
+
 def created_by_the_library(kind, *arguments):
     """Create an error as a new `raise` in the library would, which marks nothing."""
     return eval("kind(*arguments)", {"__name__": "ztransport.new"}, locals())
