@@ -65,22 +65,13 @@ class GroupedCommand(TyperCommand):
 def _write_omitted(formatter: Any, omitted: dict[str, list[Any]]) -> None:
     """Name the omitted options if the help then fits, and otherwise count them by heading."""
     options = [option for group in omitted.values() for option in group]
-    switches = [
-        flag for option in options if option.is_flag for flag in option.opts + option.secondary_opts
-    ]
-    others = [flag for option in options if not option.is_flag for flag in option.opts]
+    flags = " ".join(flag for option in options for flag in option.opts + option.secondary_opts)
     with formatter.section(f"More options (see {_HELP_ALL})"):
         indent = " " * formatter.current_indent
-        width = formatter.width - len(indent)
-        lines = _wrapped("Switches", switches, width) + _wrapped("With a value", others, width)
+        # typer's own wrapping would split the flags at their hyphens.
+        lines = textwrap.wrap(flags, formatter.width - len(indent), break_on_hyphens=False)
         if formatter.getvalue().count("\n") + len(lines) <= _LINES_MAX:
             formatter.write("".join(f"{indent}{line}\n" for line in lines))
         else:
             counts = (f"{heading} ({len(group)})" for heading, group in omitted.items())
             formatter.write_text(", ".join(counts))
-
-
-def _wrapped(label: str, flags: list[str], width: int) -> list[str]:
-    """Wrap a labelled list of flags into lines; typer would split the flags at hyphens."""
-    text = f"{label}: {', '.join(flags)}" if flags else ""
-    return textwrap.wrap(text, width, subsequent_indent="  ", break_on_hyphens=False)
