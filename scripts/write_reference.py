@@ -27,6 +27,8 @@ def render() -> dict[Path, str]:
         for source in sources:
             page = source.with_suffix(".md")
             text = Path(folder, page.relative_to(DOCS)).read_text(encoding="utf-8")
+            # The site's page of the changelog only includes the file at the root.
+            text = text.replace("](../changelog.md", "](../../CHANGELOG.md")
             pages[page] = FIRST_LINE.format(source.name) + _without_padding(text)
     return pages
 

@@ -69,7 +69,7 @@ def _tree(error: type[BaseException], depth: int = 0) -> Iterator[str]:
     also = "".join(f" (``{name}``)" for name in built_in)
     yield f"{'  ' * depth}- `~ztransport.{error.__name__}`{also}\n"
     for subclass in sorted(
-        error.__subclasses__(), key=lambda one: one.__name__.lower()
+        error.__subclasses__(), key=lambda kind: kind.__name__.lower()
     ):
         if subclass.__name__ in ztransport.__all__:
             yield from _tree(subclass, depth + 1)

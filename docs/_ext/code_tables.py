@@ -50,7 +50,7 @@ class MetricTables(SphinxDirective):
         self.env.note_reread()
         rows = {title: [] for title in SECTIONS}
         for name, kind, meaning, labels in sorted(_metrics()):
-            *_, title = (one for one in SECTIONS if name.startswith(SECTIONS[one]))
+            *_, title = (key for key in SECTIONS if name.startswith(SECTIONS[key]))
             listed = ", ".join(f"`{label}`" for label in labels)
             rows[title].append((f"`ztransport_{name}`", kind, listed, meaning))
         head = ("Metric", "Type", "Labels", "Meaning")

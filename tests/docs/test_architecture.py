@@ -49,7 +49,7 @@ def test_each_named_method_exists():
     methods = {name for name in NAMES if re.fullmatch(r"[A-Z]\w+(::|\.)\w+", name)}
     methods -= {function.strip("`") for function, _ in STEPS}
     assert methods
-    assert not [name for name in methods if not any(has_member(one, name) for one in sources())]
+    assert not [name for name in methods if not any(has_member(text, name) for text in sources())]
 
 
 def test_each_named_constant_is_defined():

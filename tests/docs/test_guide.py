@@ -156,14 +156,14 @@ def linked_examples(page: Path) -> list[Path]:
 
 def address_of(page: Path) -> str:
     """Return a loopback address for this process and page, at which its fixed ports are free."""
-    number, one = os.getpid(), [*PAGES, INDEX].index(page) + 1
-    return f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{one}"
+    number, host = os.getpid(), [*PAGES, INDEX].index(page) + 1
+    return f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{host}"
 
 
 def run_page(page: Path, folder: Path, *replacements: Path) -> None:
     """Run a page's programs. ``replacements`` stand in for its files of the same names."""
     address = address_of(page)
-    replaced = {one.name: one.read_text().replace("127.0.0.1", address) for one in replacements}
+    replaced = {file.name: file.read_text().replace("127.0.0.1", address) for file in replacements}
     for example in linked_examples(page):
         (folder / example.name).write_text(example.read_text().replace("127.0.0.1", address))
     with terminals() as running:
@@ -209,7 +209,7 @@ def test_the_work_queue_example_is_short() -> None:
 
 def test_the_hello_example_is_the_readmes() -> None:
     shown = {name: text for kind, name, text in blocks(PAGES[0], "127.0.0.1") if kind == "python"}
-    assert shown == {one.name: one.read_text() for one in ROOT.glob("examples/hello/*.py")}
+    assert shown == {file.name: file.read_text() for file in ROOT.glob("examples/hello/*.py")}
 
 
 def test_the_index_lists_every_example() -> None:
