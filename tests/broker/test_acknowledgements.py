@@ -13,6 +13,7 @@ from tests.support.waiting import HANG_SECONDS, until
 from ztransport.pubsub import publish, subscribe
 from ztransport.pubsub._deliveries import Cursor
 from ztransport.topics import Topics
+from ztransport.topics._partition import queue_of
 
 any_partitions = pytest.mark.parametrize("partitions", [1, 3])
 
@@ -192,7 +193,10 @@ async def test_acknowledgements_share_their_writes_while_messages_wait(monkeypat
         offsets.append(offset)
         acknowledge(subscription, offset)
 
-    offsets, acknowledge = [], (partition := queue(topics := filled(count=500))).acknowledge
+    offsets, acknowledge = (
+        [],
+        (partition := queue_of(queue(topics := filled(count=500)))).acknowledge,
+    )
     monkeypatch.setattr(partition, "acknowledge", record)
     async with roles.served(topics) as (_, peer):
         async with subscribe(peer, "jobs") as jobs:
@@ -201,7 +205,7 @@ async def test_acknowledgements_share_their_writes_while_messages_wait(monkeypat
                 jobs.acknowledge()
                 await trio.lowlevel.checkpoint()
         await until(lambda: not len(partition))
-    assert len(offsets) < 100
+    assert 0 < len(offsets) < 100
 
 
 @pytest.mark.parametrize("count_max", [0, -1, 1.5, None])

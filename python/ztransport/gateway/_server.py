@@ -14,7 +14,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._broker import lane_wire, layouts, refusals, wire
+from ztransport._broker import hooks, lane_wire, layouts, refusals, wire
 from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
 from ztransport._core import progress
@@ -187,7 +187,7 @@ async def _join(client: zt.Stream, broker: zt.Stream) -> None:
     broker._forward_laziness(client)
     try:
         async with serving.tasks() as tasks:
-            # One nursery and few tasks, because unwinding them is most of the time of a stop.
+            # Tasks and nurseries are few, because unwinding them is most of the time of a stop.
             tasks.start_soon(_forward, client, broker, tasks)
             await _forward(broker, client, tasks)
     except zt.Error:
@@ -250,15 +250,11 @@ async def _forward_end(client: zt.Stream, broker: zt.Stream) -> None:
     is_subscription = client.subject == "subscribe"
     if is_subscription and client.is_closed_by_peer:
         await broker.__aexit__(None, None, None)  # `close` would see the exception, and abort.
-        return
-    try:
-        client._check_open()
-    except zt.Error as error:
+    elif (error := hooks.error_of(client)) is not None:
         if client._is_broken_off and not client._has_peer_left:
             broker.reset(error.passed_on())
-    else:
-        if is_subscription:  # The broker then reserves the cursor for a while.
-            broker.reset(zt.ShuttingDown(refusals.GATEWAY_STOPPING).passed_on())
+    elif is_subscription:  # The broker then reserves the cursor for a while.
+        broker.reset(zt.ShuttingDown(refusals.GATEWAY_STOPPING).passed_on())
 
 
 class _Upstream:
