@@ -51,7 +51,6 @@ class Ledger:
         self.has_tiny_limits = False
         self.may_lose = False
         """Whether even a graceful shutdown may lose one-way messages, if it counts them."""
-        self.may_lose_uncounted = False
         self.logged_undelivered = 0
         """Includes forwarded messages that a close drops, when no counter can be read any more."""
         self._numbers = itertools.count()
@@ -153,9 +152,7 @@ class Ledger:
         lost, counted = self.outstanding, self._counted.total()
         # Counters may exceed the loss, because a sender cannot know what a broken connection has
         # delivered.
-        self.check(
-            lost <= counted or self.may_lose_uncounted, "one-way messages are lost and not counted"
-        )
+        self.check(lost <= counted, "one-way messages are lost and not counted")
         if self.tolerance < Tolerance.ANY and not self.may_lose:
             self.check(not lost, "one-way messages are lost needlessly")
             self.check(lost or not counted, "delivered messages are counted as lost")

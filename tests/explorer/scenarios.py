@@ -34,6 +34,7 @@ from ztransport import certs
 from ztransport.broker import OFFSET, open_broker
 from ztransport.gateway import open_gateway
 from ztransport.topics import Topics
+from ztransport.topics._partition import queue_of
 
 if HAS_GRPCIO := importlib.util.find_spec("grpc") is not None:
     import grpc
@@ -362,8 +363,6 @@ async def zeebe_protocol(run):
     if run.is_tiny:  # One-way messages travel as requests, which a full pool refuses.
         run.ledger.tolerance = Tolerance.ANY
     run.ledger.may_lose = True
-    # A listener that cancels a handler cannot tell a one-way message from a request.
-    run.ledger.may_lose_uncounted = run.is_scheduled("(kill|cut|expire).*")
     server = await run.node("server", serve, protocols=("zt/1", "zeebe"))
     peer = await dial(run, await client(run), server, protocol="zeebe")
     await run.race(
@@ -375,7 +374,8 @@ async def queues(run, *, has_gateway):
     topics = Topics(queue_messages_max=6 if run.is_tiny else 100)
     partition, received = topics.partition(b"topic", {}), []
     partition.append([b"first", b"second", b"third"])
-    append = partition.append
+    queue = queue_of(partition)
+    append = queue.append
 
     def record(batch):
         for message in batch[: (count := append(batch))]:
@@ -383,7 +383,7 @@ async def queues(run, *, has_gateway):
                 pass
         return count
 
-    partition.append = record
+    queue.append = record
     run.cleanup.callback(topics.partition(b"topic", {}).release_places, "the run has ended")
     # A drain waits for a subscriber that has left, until its hold ends.
     front = await run.service("broker", open_broker, topics=topics, subscriber_hold=0.02)
