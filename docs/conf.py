@@ -71,6 +71,7 @@ html_css_files = ["site.css"]
 html_copy_source = False
 html_show_copyright = False
 
+myst_enable_extensions = ["attrs_inline"]
 myst_heading_anchors = 4
 copybutton_exclude = ".linenos, .gp, .go"
 

@@ -1,6 +1,7 @@
 """Adapts links that are written for a checkout to the site."""
 
 import re
+from pathlib import Path
 
 from sphinx.application import Sphinx
 
@@ -10,9 +11,20 @@ INCLUDED = re.compile(r"\]\(((?:\.\./)*)\.\./(CHANGELOG|SECURITY)\.md")
 OUTSIDE = re.compile(r"\]\(((?:\.\./)+(?:bench|examples)/[^\s)]+\.md)\)")
 """A link to a Markdown file that is not part of the site."""
 
+ANCHORED = re.compile(r"\]\(([\w./-]+)\.md(#[^\s)]+)\)")
 
-def _adapt_links(_app: Sphinx, _page: str, source: list[str]) -> None:
+
+def _link_to_html(link: re.Match[str], folder: Path) -> str:
+    """Link to a generated page's HTML, because MyST knows no anchors of such a page."""
+    if (folder / f"{link[1]}.rst").exists():
+        return f"]({link[1]}.html{link[2]}){{.external}}"
+    return link[0]
+
+
+def _adapt_links(app: Sphinx, page: str, source: list[str]) -> None:
+    folder = (app.srcdir / page).parent
     text = INCLUDED.sub(lambda link: f"]({link[1]}{link[2].lower()}.md", source[0])
+    text = ANCHORED.sub(lambda link: _link_to_html(link, folder), text)
     # MyST takes every Markdown file for a page, unless the link has the scheme `path:`.
     source[0] = OUTSIDE.sub(r"](path:\1)", text)
 
