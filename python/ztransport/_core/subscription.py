@@ -37,12 +37,14 @@ class _Loop(Generic[Item]):
 
     async def __anext__(self) -> Item:
         """Return the next item. A cancelled call consumes none."""
-        while (item := self._take()) is None:
+        while True:
+            take = self._take  # Python 3.11 is slow to call a slot's value as a method.
+            if (item := take()) is not None:
+                return item
             if self._token is None:
                 self._begin()
             else:
                 await self._subscription._readable()
-        return item
 
     def _begin(self) -> None:
         """Register the loop for the current task, which may not be the iterator's creator."""
