@@ -108,7 +108,7 @@ async def test_grpc_clients_still_call_and_reconnect():
                     assert [each async for each in stream] == [b"y"]
 
 
-@pytest.mark.usefixtures("no_wait_for_dials")
+@pytest.mark.slow
 async def test_a_stream_whose_retry_is_cancelled_raises_the_refusal():
     with ExitStack() as listening:
         address, server = listening.enter_context(scripted(lambda _: b""))
