@@ -11,7 +11,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import HANG_SECONDS, until
 from ztransport.pubsub import publish, subscribe
-from ztransport.pubsub._deliveries import Cursor
+from ztransport.pubsub._cursor import Cursor
 from ztransport.topics import Topics
 from ztransport.topics._partition import queue_of
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import ztransport as zt
 from ztransport._public import public
-
-if TYPE_CHECKING:
-    from ztransport.pubsub._reader import Reader
+from ztransport.pubsub._cursor import Cursor
+from ztransport.pubsub._reader import Reader
 
 _logger = logging.getLogger("ztransport.pubsub")
 
@@ -34,44 +33,7 @@ class Delivery(NamedTuple):
     """The point after this message and all that came before it, at which `subscribe` can resume."""
 
 
-class Cursor:
-    """A subscriber's progress through one partition, during one epoch of its broker."""
-
-    __slots__ = ("committed", "early", "epoch", "next_offset")
-
-    def __init__(self, offset: int, epoch: bytes) -> None:
-        self.epoch = epoch
-        self.next_offset = offset
-        """The offset of the first message that has not been delivered."""
-        self.committed = offset
-        """The offset of the first message that has not been acknowledged."""
-        self.early: set[int] = set()
-        """The acknowledged offsets above `committed`. A broker only takes a cumulative count."""
-
-    def acknowledge(self, offset: int) -> None:
-        """Record that a message is processed."""
-        if offset == self.committed and not self.early:
-            self.committed = offset + 1
-        elif offset == self.committed:
-            self._commit(offset + 1)
-        elif offset > self.committed:
-            self.early.add(offset)
-
-    def skip_to(self, offset: int) -> None:
-        """Record that the broker no longer has the messages before ``offset``."""
-        if offset > self.committed:
-            self.next_offset = max(self.next_offset, offset)
-            self.early = {early for early in self.early if early >= offset}
-            self._commit(offset)
-
-    def _commit(self, offset: int) -> None:
-        while offset in self.early:
-            self.early.remove(offset)
-            offset += 1
-        self.committed = offset
-
-
-Receipt: TypeAlias = tuple[Delivery, "Reader", Cursor]
+Receipt: TypeAlias = tuple[Delivery, Reader, Cursor]
 """A delivery, with its reader and the cursor that its offset belongs to."""
 
 

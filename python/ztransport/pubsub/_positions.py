@@ -6,7 +6,7 @@ from typing import Final
 
 import ztransport as zt
 from ztransport._broker.wire import POSITION
-from ztransport.pubsub._deliveries import Cursor
+from ztransport.pubsub._cursor import Cursor
 from ztransport.pubsub._source import Source
 
 MARK: Final = b"*"

@@ -14,7 +14,7 @@ from typing import TypeAlias
 import ztransport as zt
 from ztransport._broker import refusals, wire
 from ztransport._broker.wire import AGE, PARTITIONS, POSITION
-from ztransport.pubsub._deliveries import Cursor
+from ztransport.pubsub._cursor import Cursor
 from ztransport.pubsub._source import INTERRUPTED, Source, now
 
 OnGap: TypeAlias = Callable[[int | None], object]
