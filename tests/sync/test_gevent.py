@@ -126,3 +126,37 @@ def test_greenlets_share_a_subscription_and_each_message_goes_to_one():
     command = [sys.executable, "-c", SUBSCRIBED]
     done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS, check=True)
     assert done.stdout.splitlines() == ["[b'a', b'b', b'c']", "[b'd']", "[b'e']", "[]"]
+
+
+UPLOADING = """
+import gevent.monkey
+
+gevent.monkey.patch_all()
+import gevent.event
+import ztransport.sync as zt
+
+def store(stream):
+    may_read.wait()
+    print(list(stream))
+
+may_read = gevent.event.Event()
+with zt.open_node("127.0.0.1:0", cluster="c", node_id="web", tls=None) as node:
+    node.handle_stream("store", store)
+    with node.connect(node.address).open_stream("store") as stream:
+        stream.send(b"row")
+        for wait in (lambda: stream.acknowledged(1), stream.acknowledgements().__next__):
+            with gevent.Timeout(0.01, False):
+                wait()
+        print(stream.acknowledged_count)
+        stream.finish()
+        gevent.spawn(may_read.set)
+    print(stream.acknowledged_count)
+"""
+
+
+@pytest.mark.slow
+def test_other_greenlets_run_during_a_wait_for_acknowledgements():
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", UPLOADING]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS, check=True)
+    assert sorted(done.stdout.splitlines()) == ["0", "1", "[b'row']"]

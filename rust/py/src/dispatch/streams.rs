@@ -4,7 +4,6 @@ use std::slice::IterMut;
 use std::sync::Arc;
 
 use pyo3::exceptions::PyException;
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{Batch, ConnectionKey, Failure};
@@ -243,19 +242,15 @@ fn complete(stream: &Bound<'_, StreamCore>) -> PyResult<()> {
 }
 
 /// Records that the peer has acknowledged `count` messages, and calls the stream's
-/// `on_acknowledged` callback. The callback is stored as a Python attribute and not in Rust, so
-/// that the garbage collector can find reference cycles through it.
+/// `on_acknowledged` callback.
 fn acknowledge(stream: &Bound<'_, StreamCore>, count: u64) -> PyResult<()> {
     let (py, own) = (stream.py(), stream.get());
     let is_more = count > own.state.lock().acknowledged;
     own.acknowledge(py, count)?;
-    if !is_more {
-        return Ok(());
-    }
-    let Some(callback) = stream.getattr_opt(intern!(py, "_on_acknowledged"))? else {
+    let Some(callback) = own.acknowledgement_callback(py).filter(|_| is_more) else {
         return Ok(());
     };
-    match callback.call1((count,)) {
+    match callback.call1(py, (count,)) {
         Err(error) if error.is_instance_of::<PyException>(py) => report_failure(
             own.peer_handle(),
             own.name(py),

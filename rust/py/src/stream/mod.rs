@@ -246,6 +246,17 @@ impl StreamCore {
         self.state.lock().acknowledged
     }
 
+    /// The function that is called with `acknowledged_count` whenever that increases, or `None`.
+    #[getter(_on_acknowledged)]
+    pub(crate) fn acknowledgement_callback(&self, py: Python<'_>) -> Option<Py<PyAny>> {
+        Some(self.state.lock().on_acknowledged.as_ref()?.clone_ref(py))
+    }
+
+    #[setter(_on_acknowledged)]
+    fn set_acknowledgement_callback(&self, callback: Option<Py<PyAny>>) {
+        let _former = std::mem::replace(&mut self.state.lock().on_acknowledged, callback);
+    }
+
     /// Whether the peer has finished its side. Some of its messages may still be unread.
     #[getter]
     fn is_peer_finished(&self) -> bool {

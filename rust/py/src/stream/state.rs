@@ -69,6 +69,8 @@ pub(crate) struct State {
     pub(crate) laziness: Laziness,
     /// The tasks that wait for acknowledgements, each as the count that it waits for and its token.
     pub(crate) acknowledgements: BTreeSet<(u64, u64)>,
+    /// The callback of a running `Stream.on_acknowledged` block.
+    pub(crate) on_acknowledged: Option<Py<PyAny>>,
     /// The places of the tasks that have waited to open the stream.
     pub(crate) openers: Vec<Py<Ticket>>,
     pub(crate) outbound: Option<Box<Outbound>>,
@@ -93,6 +95,7 @@ impl Traverse for State {
                 .and_then(|call| call.moved_to.as_ref()),
         )?;
         visit.call(self.end_set.as_ref().map(|(ended, _)| ended))?;
+        visit.call(self.on_acknowledged.as_ref())?;
         gc::report(visit, &[&self.sink, &self.openers])
     }
 }
