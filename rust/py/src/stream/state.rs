@@ -25,7 +25,6 @@ use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::notifier::Notifier;
 use crate::runtime::senders::Flow;
-use crate::stream::upload::Upload;
 
 pub(crate) const UNPROCESSED: &str = "the peer has left the stream without processing all messages";
 
@@ -76,6 +75,21 @@ pub(crate) struct State {
     pub(crate) outbound: Option<Box<Outbound>>,
     /// A set, and the number that is added to it when the stream fails or its peer finishes.
     pub(crate) end_set: Option<(Py<PySet>, u64)>,
+}
+
+/// What the application knows of the outcome of its messages. `stream::upload` defines the terms.
+#[derive(Default)]
+pub(crate) struct Upload {
+    /// The number of messages that had been sent at the last check.
+    pub(crate) checked_count: u64,
+    /// Whether a check has come after this side finished, or has read the stream's failure.
+    pub(crate) is_checked_since_finish: bool,
+    /// The task that has made that check. An application thread has none.
+    pub(crate) checking_task: Option<Py<PyWeakrefReference>>,
+    /// Whether the last read has ended with a message, the stream's end or its failure.
+    pub(crate) has_read_result: bool,
+    /// The number of sent messages for whose acknowledgement the end of the block does not wait.
+    pub(crate) exempt_count: u64,
 }
 
 /// How one task that reads many streams learns that this one is readable.

@@ -9,20 +9,6 @@ use pyo3::types::PyWeakrefReference;
 
 use crate::stream::state::{State, StreamCore, StreamError};
 
-#[derive(Default)]
-pub(crate) struct Upload {
-    /// The number of messages that had been sent at the last check.
-    pub(crate) checked_count: u64,
-    /// Whether a check has come after this side finished, or has read the stream's failure.
-    pub(crate) is_checked_since_finish: bool,
-    /// The task that has made that check. An application thread has none.
-    pub(crate) checking_task: Option<Py<PyWeakrefReference>>,
-    /// Whether the last read has ended with a message, the stream's end or its failure.
-    pub(crate) has_read_result: bool,
-    /// The number of sent messages for whose acknowledgement the end of the block does not wait.
-    pub(crate) exempt_count: u64,
-}
-
 impl State {
     /// Whether the application has opened this stream and sent messages whose outcome it does not
     /// know. Until this side has finished, a check by any task counts as knowing it.
