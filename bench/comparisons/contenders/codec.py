@@ -58,8 +58,10 @@ class Codec:
             raise AssertionError("a datagram does not decode to its messages")
         if work == works.FULL_READ:
             descriptions = slice(-len(MEMBERS), None)
-            return lambda: [(one.address, one.properties) for one in read(datagram)[descriptions]]
-        return lambda: [one.sid for one in read(datagram)[1:]]
+            return lambda: [
+                (member.address, member.properties) for member in read(datagram)[descriptions]
+            ]
+        return lambda: [record.sid for record in read(datagram)[1:]]
 
     def _ping(self) -> list[Any]:
         return [self.ping(7_000, SID)]

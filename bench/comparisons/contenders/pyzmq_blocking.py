@@ -157,8 +157,8 @@ def _drive_replicas(config: Config, dial: Callable[..., Any], payload: bytes) ->
         return [socket.recv() for socket in sockets]
 
     def send_many(socket: Any, payloads: list[bytes]) -> None:
-        for one in payloads:
-            socket.send(one)
+        for payload in payloads:
+            socket.send(payload)
 
     match config.work:
         case works.GROUP_SEND:

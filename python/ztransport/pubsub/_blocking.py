@@ -138,7 +138,7 @@ class Subscriber:
             self._outstanding.remove(receipts)
 
     def unsubscribe(self) -> None:
-        """Give up the place at the broker, and end the iteration. Waits while it is unreachable.
+        """Delete the committed offset and end the iteration. Waits for an unreachable broker.
 
         Any thread may call it. It acknowledges nothing.
         """

@@ -184,23 +184,25 @@ async def subscribe(
     Only `Subscriber.acknowledge` acknowledges. The subscriber's next block gets the messages from
     the first unacknowledged one on.
 
-    The broker keeps the subscriber's place under its node id and ``name``, also after the block,
-    until `Subscriber.unsubscribe`. It gives the place up if it needs the space after 20 seconds,
-    unless the subscriber is declared there.
+    The broker keeps the subscriber's committed offset under its node id and ``name``, also after
+    the block, until `Subscriber.unsubscribe`. A broker that needs the space gives that offset up
+    after 20 seconds, unless the subscriber is declared there.
 
     Args:
         peer: A broker, a gateway in front of brokers, or a group of such gateways.
         topic: The topic's name. The broker creates it on first use.
-        name: Distinguishes several subscribers of one node and topic. Each has its own place, and
-            is declared as ``NODE_ID#NAME``. Default: none, so the node id alone is the name.
-        durable: With `False`, the place ends with the block, as suits each client of a web server.
-            Such a subscriber needs neither a name nor acknowledgements. Default: `True`.
+        name: Distinguishes several subscribers of one node and topic. Each has its own committed
+            offset, and is declared as ``NODE_ID#NAME``. Default: none, so the node id alone is the
+            name.
+        durable: With `False`, the broker keeps no offset after the block, as suits each client of a
+            web server. Such a subscriber needs neither a name nor acknowledgements. Default:
+            `True`.
         hold: With `True`, any number of messages may be unacknowledged, also in several tasks.
             Default: `False`, so each message or batch must be acknowledged before the next read.
         partition: Selects one partition by its number. By default, and with ``"all"``, it reads
             every partition, each in its own order. The block then begins without those whose
             brokers are unreachable.
-        position: A stored `Delivery.position` to resume after. Default: the subscriber's place, or
+        position: A stored `Delivery.position` to resume after. Default: the committed offset, or
             else the oldest message that is not consumed.
         on_gap: A function that is called or awaited before the first message after a gap. It gets
             the number of messages that the broker has dropped, or `None` if that is unknown: the

@@ -41,7 +41,7 @@ def choose_name(name: object, *, durable: bool) -> str:
     if not isinstance(name, str | None):
         raise zt.ConfigurationError(f"name must be a str, not {type(name).__name__}")
     if name and not durable:
-        raise zt.ConfigurationError("a name keeps a place: give name or durable=False, not both")
+        raise zt.ConfigurationError("a name keeps an offset: give name or durable=False, not both")
     if not durable:
         return os.urandom(8).hex()
     return name or ""

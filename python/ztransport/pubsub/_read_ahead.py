@@ -192,7 +192,7 @@ class ReadAhead:
             self._merge.acknowledge([self._processed.popleft() for _ in range(count)])
 
     def unsubscribe(self) -> None:
-        """Give up the place at the broker."""
+        """Delete the committed offset at the broker."""
         self._loop.run(self._unsubscribe)
 
     async def _unsubscribe(self) -> None:

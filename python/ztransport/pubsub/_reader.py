@@ -165,7 +165,7 @@ class Reader:
         """Open the next stream. ``on_failure`` is called if that is delayed.
 
         This does not wait until the old stream is read. Its messages may take long to process,
-        while the place expires, and a new broker waits for its subscribers only a minute.
+        while the committed offset expires, and a new broker waits only a minute for subscribers.
         """
 
         def failed() -> None:

@@ -176,7 +176,7 @@ class Source:
             self.end_attempt(partition, is_subscribed=False)
 
     def abandon(self, stream: zt.Stream) -> None:
-        """End a stream. The broker keeps the place, unless the subscriber has no use for it."""
+        """End a stream. The broker keeps the committed offset, unless the subscriber needs none."""
         if self._is_closed and not self._is_durable:
             with suppress(zt.Error):
                 stream.finish()
@@ -234,8 +234,8 @@ class Source:
         if self.dropped:
             causes.append(
                 f"{self.dropped} messages of {self.topic!r} were dropped before the subscriber read"
-                " them: its place has expired (see --subscriber and --subscriber-hold at the"
-                " broker), or it has acknowledged them after the position that it has stored"
+                " them: its committed offset has expired (see --subscriber and --subscriber-hold at"
+                " the broker), or it has acknowledged them after the position that it has stored"
             )
         if self._must_raise_crash:
             causes.append(
@@ -360,8 +360,9 @@ class Source:
         """Whether a refusal will probably pass, so that the program need not know of it."""
         if not _is_at_capacity(error):
             return isinstance(error, INTERRUPTED)
-        # A partition that was never read has no place, so waiting would lose its messages in
-        # silence. After a failover, the streams fit again once the other gateway has returned.
+        # A partition that was never read has no committed offset, so waiting would lose its
+        # messages in silence. After a failover, the streams fit again once the other gateway has
+        # returned.
         return metadata["partition"] in self._reached
 
     def _note_failure(self, partition: bytes, error: Exception) -> None:

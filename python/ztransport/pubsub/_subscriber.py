@@ -94,7 +94,7 @@ class Subscriber:
         """Acknowledge processed messages, so that they do not come again. It never waits.
 
         The broker gets the acknowledgements in batches, within 200 ms and at the end of the block.
-        The subscriber's place in a partition never passes a message that is unacknowledged.
+        The committed offset of a partition never passes a message that is unacknowledged.
         Acknowledging a message twice, or after the block, has no effect.
 
         Args:
@@ -131,7 +131,7 @@ class Subscriber:
             self._last = None
 
     async def unsubscribe(self) -> None:
-        """Give up the place at the broker, and end the iteration. Waits while it is unreachable.
+        """Delete the committed offset and end the iteration. Waits for an unreachable broker.
 
         Any task of the same event loop may call it. It acknowledges nothing.
         """

@@ -104,12 +104,12 @@ def subscribe(
         peer: A blocking peer or group.
         topic: The topic's name. The broker creates it on first use.
         name: Distinguishes several subscribers of one node and topic. Default: none.
-        durable: With `False`, the place ends with the block, and neither a name nor
+        durable: With `False`, the broker keeps no offset after the block, and neither a name nor
             acknowledgements are needed. Default: `True`.
         hold: With `True`, any number of messages may be unacknowledged, also in several threads.
             Default: `False`, so each message or batch must be acknowledged before the next read.
         partition: Selects one partition by its number. Default: all partitions.
-        position: A stored `Delivery.position` to resume after. Default: the subscriber's place.
+        position: A stored `Delivery.position` to resume after. Default: the committed offset.
         on_gap: A function that the reading thread calls before the first message after a gap, with
             the number of lost messages or `None`. By default, losses raise `Rejected` once.
 

@@ -58,7 +58,7 @@ class LogThread:
         """End the thread after the queued records."""
         for logger in map(logging.getLogger, LOGGERS):
             # Replace the list, because another thread may be iterating over it.
-            logger.filters = [one for one in logger.filters if one != self._divert]
+            logger.filters = [kept for kept in logger.filters if kept != self._divert]
         self._is_stopped = True
         self._calls.put(None)
 
