@@ -147,7 +147,7 @@ async def test_a_handlers_stream_stalls_only_after_its_slow_download_has_arrived
     async def send(stream):
         await stream.send(PHOTO)
         watch = progress.Watch(stream, STALL_SECONDS)
-        while (pause := watch.pause()) > 0:
+        while (pause := watch.pause()) > 0:  # noqa: ASYNC110
             await trio.sleep(pause)
         await stream.send(b"%d" % link.carried)
 
