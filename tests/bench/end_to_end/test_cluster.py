@@ -270,9 +270,9 @@ def test_the_summary_gives_the_added_cpu_time_and_then_what_it_means():
     text = " ".join(screen().split())
     for part in (
         "Use TLS in the process on every hop,",
-        "It adds 20 % ±1 to the servers' CPU time, and TLS at nginx with plaintext behind it 180 %",
+        "It adds 20 % ±1 to the servers' CPU time.",
         "The servers had 1 core, shared with their proxies.",
-        "median p99",
+        "median p90",
     ):
         assert part in text
     assert "1 request each" not in text

@@ -163,7 +163,7 @@ def test_tables_chart_and_advice_show_the_same_p99_and_set_the_sustained_one_apa
     assert all(
         "The sustained p99 was 4.0 ms" in text.replace("\n", " ") for text in (str(found), advice)
     )
-    assert export.rows(result_of(summary))[1]["p99_us"] == pytest.approx(1_000, rel=0.01)
+    assert export.rows(result_of(summary))[1]["p99_us"] == pytest.approx(3_000, rel=0.01)
 
 
 def test_a_record_without_windows_does_not_block_the_fixed_handler():

@@ -21,7 +21,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from tests.support.bench_runs import MemoryRecord, manifest, window_at
+from tests.support.bench_runs import MemoryRecord, manifest, window, window_at
 from tests.support.commands import ztransport
 from ztransport_bench import record
 from ztransport_bench.host import processes, tls_settings
@@ -279,13 +279,16 @@ def test_an_interrupt_before_the_run_is_recorded_leaves_no_directory_behind(
 def test_the_interrupt_message_reports_how_many_measurements_are_kept_and_the_next_step(
     complete: bool, tmp_path: Path
 ) -> None:
-    RunDirectory.create(tmp_path / "run", manifest()).update(complete=complete)
+    directory = RunDirectory.create(tmp_path / "run", manifest())
+    for block in range(2):
+        directory.append(window("plain", block))
+    directory.update(complete=complete)
     message = manifests.interrupted(tmp_path / "run")
     shown = f"see them with ztransport bench report {tmp_path / 'run'}"
     assert message == (
-        f"interrupted: all 0 windows are kept; {shown}"
+        f"interrupted: all 2 windows are kept; {shown}"
         if complete
-        else f"interrupted: 0 windows are kept; run the same command again to resume, or {shown}"
+        else f"interrupted: 2 windows are kept; run the same command again to resume, or {shown}"
     )
     (tmp_path / "run" / record.MANIFEST).write_text("{")
     assert "it was cut off or changed; restore it" in manifests.interrupted(tmp_path / "run")

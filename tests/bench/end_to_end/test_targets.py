@@ -121,7 +121,7 @@ def test_the_capacity_option_saturates_zt1_servers_and_errors_name_a_wrong_clust
             ztransport_bench.measure(target=urls, method="orders", rate=100)
     assert set(runs["load"]) == {"closed"}
     assert re.search(r"\d in flight\na +[\d,]+\nb +[\d,]+\n", str(ztransport_bench.answer(runs)))
-    assert "Against a, b is inconclusive in throughput" in str(ztransport_bench.answer(runs))
+    assert "Against a, b is inconclusive in throughput" in ztransport_bench.answer(runs).caption
 
 
 def test_a_server_that_binds_node_ids_is_measured_with_the_node_id_that_its_refusal_asks_for():

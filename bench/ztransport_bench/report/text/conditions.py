@@ -109,7 +109,7 @@ def command(manifest: Record) -> str:
 def notes(summary: Summary, decision: Decision) -> list[str]:
     """List the caveats about the machine, proxies and repetitions, the most important first."""
     return [
-        *damage_notes(summary),
+        *_damage_notes(summary),
         *_crash_notes(summary.manifest),
         *lost_call_notes(summary),
         *_unanswered_notes(summary),
@@ -214,7 +214,7 @@ def _used_cores(manifest_or_host: Record) -> set[int]:
     return set(core_by_role.values())
 
 
-def damage_notes(summary: Summary) -> list[str]:
+def _damage_notes(summary: Summary) -> list[str]:
     """Name the unreadable lines of a record, which its figures lack."""
     return [summary.cut] if summary.cut else []
 

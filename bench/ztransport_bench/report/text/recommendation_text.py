@@ -221,17 +221,15 @@ def _sentence(
     sweep: Sweep, advice: str, variants: Sequence[str], choice: Choice, condition: str = ""
 ) -> str:
     """Make a sentence of an advice, and say why it names several variants."""
-    separator = ", "
     if len(variants) > 1 and not choice.has_verdict:
         names = words.listed([cpu_costs.name(sweep, variant) for variant in variants])
-        advice = f"too few repetitions to choose between {names}"
-        separator = ": "
+        advice = f"there are too few repetitions to choose between {names}"
     elif len(variants) > 1:
         is_tie = all(choice.findings[variant] == TIE for variant in variants)
         finding = "shows no difference in their" if is_tie else "cannot tell which needs less"
         advice += f": this run {finding} server CPU time"
     if condition:
-        return f"{condition}{separator}{advice}."
+        return f"{condition}, {advice}."
     return f"{words.capitalised(advice)}."
 
 
