@@ -33,6 +33,7 @@ ROOT = Path(__file__).parents[2]
 PAGES = [
     ROOT / "README.md",
     *sorted({*ROOT.glob("docs/guide/*.md")} - {*ROOT.glob("docs/guide/benchmark*.md")}),
+    *(ROOT / f"docs/reference/{name}.md" for name in ("grpc", "guarantees", "limits", "zeebe")),
 ]
 INDEX = ROOT / "examples/README.md"
 EXAMPLE = ROOT / "examples/work_queue.py"
