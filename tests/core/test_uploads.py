@@ -1,5 +1,6 @@
 """A block that ends with sending ends normally only if its messages are acknowledged."""
 
+import asyncio
 import queue
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -9,7 +10,7 @@ import trio
 import trio.testing
 
 import ztransport as zt
-from tests.support.backends import TrioBackend, every_backend, open_node
+from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node
 from tests.support.blocking import connected
 from tests.support.waiting import HANG_SECONDS, until
 from ztransport._core import uploads
@@ -261,10 +262,6 @@ async def test_a_finished_upload_waits_whoever_else_reads_it(backend, protocol, 
 
 @every_backend
 async def test_a_refusal_is_raised_although_another_task_has_read_it(backend):
-    async def refuse_late(stream):
-        await until(lambda: stream.is_peer_finished)
-        refuse(stream)
-
     async def show_progress(stream):
         with pytest.raises(zt.Rejected):
             await anext(stream)
@@ -278,9 +275,52 @@ async def test_a_refusal_is_raised_although_another_task_has_read_it(backend):
             await until(lambda: shown)
 
     shown = []
-    async with served(refuse_late, backend) as peer, backend.tasks() as tasks:
+    async with served(refuse_when_finished, backend) as peer, backend.tasks() as tasks:
         with pytest.raises(zt.Rejected):
             await upload_with_progress()
+
+
+async def refuse_when_finished(stream):
+    await until(lambda: stream.is_peer_finished)
+    refuse(stream)
+
+
+@every_backend
+@PROTOCOLS
+@pytest.mark.parametrize("is_batched", [False, True])
+async def test_a_refusal_that_an_awaited_task_has_caught_is_not_raised_again(
+    backend, protocol, is_batched
+):
+    async def read():
+        with pytest.raises(zt.Rejected):
+            await anext(stream.batches() if is_batched else stream)
+
+    async with (
+        served(refuse_when_finished, backend, protocol) as peer,
+        peer.open_stream(SUBJECT) as stream,
+    ):
+        await stream.send_many(ROWS)
+        stream.finish()
+        async with backend.tasks() as tasks:
+            tasks.start(read)
+    assert stream.is_closed
+
+
+@pytest.mark.parametrize("wait", [asyncio.gather, lambda read: asyncio.wait_for(read, 3_600)])
+def test_a_refusal_that_the_block_has_caught_from_a_task_is_not_raised_again(wait):
+    async def main():
+        async with (
+            served(refuse_when_finished, backend) as peer,
+            peer.open_stream(SUBJECT) as stream,
+        ):
+            await stream.send_many(ROWS)
+            stream.finish()
+            with pytest.raises(zt.Rejected):
+                await wait(anext(stream))
+        assert stream.is_closed
+
+    backend = AsyncioBackend()
+    backend.run(main)
 
 
 async def watch(stream):

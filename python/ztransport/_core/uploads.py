@@ -9,6 +9,8 @@ from ztransport._core import progress
 from ztransport._errors import DeadlineExceeded, Error
 
 if TYPE_CHECKING:
+    from collections.abc import Container
+
     from ztransport._ztransport import StreamCore
 
 STALL_SECONDS: Final = 5.0
@@ -24,12 +26,12 @@ _STALLED: Final = (
 )
 
 
-async def confirm(stream: StreamCore) -> None:
+async def confirm(stream: StreamCore, informed_tasks: Container[object]) -> None:
     """Wait until all messages of a finished upload are acknowledged. Any other upload raises."""
     if not stream._is_finished:
         stream._check_open()
         raise Error(_UNFINISHED.format(*_unacknowledged(stream)), "unknown")
-    if _has_seen_outcome(stream):
+    if base.running().current_task() in informed_tasks or _has_seen_outcome(stream):
         return
     driver, watch = base.running(), progress.Watch(stream, STALL_SECONDS)
     while (count := stream.acknowledged_count) < stream.sent_count:
