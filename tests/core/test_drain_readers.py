@@ -152,6 +152,42 @@ async def test_a_task_that_has_stopped_reading_delays_no_drain(backend, left_by,
 
 
 @every_backend
+async def test_a_task_that_closes_the_subscription_delays_no_drain_with_its_iterator(backend):
+    async def read():
+        messages = aiter(events)
+        await anext(messages)
+        events.close()
+        has_read.set()
+        await backend.sleep_forever()
+
+    has_read = backend.Event()
+    async with filled(backend) as (node, events), backend.tasks() as tasks:
+        cancel = tasks.start(read)
+        await has_read.wait()
+        assert await node.drain(PATIENCE)
+        cancel()
+
+
+@every_backend
+async def test_a_drain_waits_for_the_last_message_of_a_loop_that_another_task_ends(backend):
+    async def store(payloads):
+        has_read.set()
+        await running().sleep(0.02)
+        stored.extend(payloads)
+
+    async def read():
+        await by_loop(events, store)
+
+    stored, has_read = [], backend.Event()
+    async with filled(backend) as (node, events), backend.tasks() as tasks:
+        tasks.start(read)
+        await has_read.wait()
+        events.close()
+        assert await node.drain(PATIENCE)
+        assert stored == SENT[:1]
+
+
+@every_backend
 async def test_a_drain_does_not_wait_for_its_own_task_which_can_read_the_rest(backend):
     async with filled(backend) as (node, events):
         async for _ in events:

@@ -2,6 +2,7 @@
 
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
@@ -61,6 +62,14 @@ def test_a_drain_waits_neither_for_its_own_thread_nor_for_one_that_has_ended():
         next(events)
         assert node.drain(PATIENCE)
         assert next(events.payloads()) == SENT[2:]
+
+
+def test_a_thread_that_closes_the_subscription_delays_no_drain_with_its_generator():
+    with ThreadPoolExecutor(1) as other, filled() as (node, events):
+        payloads = (message.payload for message in events)
+        assert next(payloads) == SENT[0]
+        events.close()
+        assert other.submit(node.drain, HANG_SECONDS).result()
 
 
 def test_a_drain_does_not_wait_for_the_thread_of_a_handler_that_has_read():

@@ -54,6 +54,11 @@ class Reader(InboxReader):
         self._loop, self.is_bare = ref(loop), False
         return loop
 
+    def end_loop_of(self, caller: object) -> None:
+        """Stop counting the loop if ``caller`` runs or has made it, though its iterator lives."""
+        if (loop := self._running_loop()) is not None and caller in (self._caller, loop.creator):
+            self._loop = None
+
     async def read(self, take: Callable[[Reader], Item | None]) -> Item:
         """Return the next item of ``take``. A cancelled call consumes none."""
         while (item := take(self)) is None:

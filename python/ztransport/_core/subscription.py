@@ -110,6 +110,15 @@ class Subscription(Inbox):
             self._readers[caller] = reader
         return reader
 
+    def _end_loops_of(self, caller: object) -> None:
+        """Note that a task or a thread has closed the subscription. Any thread may call this.
+
+        Its loops may be suspended in generators. Other callers may still work on a last message.
+        """
+        if caller is not None:
+            for reader in self._readers.copy().values():
+                reader.end_loop_of(caller)
+
     async def __aenter__(self) -> Self:
         """Return the subscription, which is already active."""
         return self
@@ -162,6 +171,14 @@ class Subscription(Inbox):
     def messages(self) -> Self:
         """Iterate over the messages one by one, as the subscription itself does."""
         return self
+
+    def close(self) -> None:
+        """End the subscription, and all iteration over it.
+
+        Unread messages are dropped and counted as ``unroutable``.
+        """
+        super().close()
+        self._end_loops_of(self._caller())
 
     async def aclose(self) -> None:
         """End the subscription; iterating over it ends."""

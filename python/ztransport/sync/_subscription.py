@@ -9,6 +9,7 @@ from typing import Any, Generic, Self, TypeVar
 import ztransport as awaited
 from ztransport._core.readers import Reader, ReadingLoop
 from ztransport._public import public
+from ztransport._ztransport import Inbox
 from ztransport.sync._callers import has_ended
 from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._peer import Message
@@ -149,5 +150,6 @@ class Subscription(Closable[awaited.Subscription]):
 
         Unread messages are dropped and counted as ``unroutable``.
         """
-        if self._source.engine.call(self._inner.close) is NotImplemented:
+        if self._source.engine.call(Inbox.close.__get__(self._inner)) is NotImplemented:
             self._loop.do_close(self._inner.aclose)
+        self._inner._end_loops_of(self._loop.threads.current())
