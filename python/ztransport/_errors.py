@@ -172,7 +172,8 @@ class Error(Exception):
         has_text = is_exposed or isinstance(self, NotSupported)
         text = f"{_NESTED_FAILURE}: {self.text}" if has_text else _NESTED_FAILURE
         sent = HandlerFailure(text, self._retry_after_handler())
-        # An outage concerns the caller too. Any other code would be a verdict on the wrong call.
+        # The code of an outage is kept. Any other code would describe the nested call, but the
+        # caller would apply it to its own.
         outages = ConnectionLost, DeadlineExceeded, Overloaded, ShuttingDown
         if any(self.fault_code == kind.fault_code for kind in outages):
             sent.fault_code = self.fault_code

@@ -307,9 +307,10 @@ def for_both_sides(tls: TLSConfig | None) -> TLSConfig | None:
 
 
 def for_checked_names(tls: TLSConfig) -> TLSConfig:
-    """Return the settings of a server that itself checks the names which public CAs vouch for.
+    """Return the settings of a server whose access rules, not TLS, check public CAs' names.
 
-    If certificates are optional, a client of a public CA then connects as an anonymous one does.
+    If certificates are optional, the handshake then accepts a client with a certificate from a
+    public CA, instead of refusing it. That client still counts as unauthenticated.
     """
     return tls._with(_checks_public_names=True)
 

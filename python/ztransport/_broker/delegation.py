@@ -36,6 +36,6 @@ class Delegation:
             return name
         remedy = "if it is a gateway, list it in the setting gateways (--gateway) of the server"
         remedy += " that it dials"
-        if SEPARATOR in own:  # It could otherwise pass for a named subscriber of another node.
+        if SEPARATOR in own:  # Such a node id could impersonate another node's named subscriber.
             remedy = f"a subscriber's node id must not contain {SEPARATOR!r}; {remedy}"
         raise zt.NotAuthorized(f"{own!r} may not subscribe as {name!r}: {remedy}").passed_on()

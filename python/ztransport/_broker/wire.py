@@ -40,12 +40,14 @@ LATE_KEY: Final = "subscriber_late"
 """Marks the first stream to a partition that was unreachable when its subscription began."""
 
 GAPS_KEY: Final = "subscriber_gaps"
-"""Marks a reader that acknowledges the first message once it has reported its gap. The value has
-the words `RAISES` and `RESUMES`, if they apply.
+"""Marks a client that confirms a *gap*, which is a range of messages dropped before it read them.
+
+The client acknowledges the stream's first message once its program reaches the gap. Until then, the
+broker reports the gap to each new stream. The value lists `RAISES` and `RESUMES`, if they apply.
 """
 
 RAISES: Final = b"raises"
-"""The subscriber has no ``on_gap``."""
+"""The subscriber has no ``on_gap``, so a gap raises an error in its program."""
 
 RESUMES: Final = b"resumes"
 """The position is where this reader has stopped, and not one that a program has stored."""
@@ -63,7 +65,7 @@ DROPPED: Final = 2
 """The rejection code for a subscriber that has lost messages."""
 
 MISROUTED: Final = 3
-"""The rejection code for a subscriber whose gateway hides unread messages."""
+"""The rejection code for a subscriber whose gateway routes unread partitions to another broker."""
 
 OPEN_READERS_MAX: Final = 32
 """The most open readers that a `ReaderId` lists."""

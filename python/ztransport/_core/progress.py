@@ -42,7 +42,7 @@ class Watch:
         if self._stream.acknowledged_count > self._acknowledged:
             self.restart()
         now = self._driver.now()
-        # Bytes move in real time, which says nothing about the time of a mock clock.
+        # Bytes move in real time, so their progress cannot be compared with a mock clock.
         if self._driver.is_real_time():
             self._poll(now)
         return max(0.0, min(self._interval, self._moved_at + self._seconds - now))

@@ -27,7 +27,7 @@ _STALLED: Final = (
 
 
 async def confirm(stream: StreamCore, informed_tasks: Container[object]) -> None:
-    """Wait until all messages of a finished upload are acknowledged. Any other upload raises."""
+    """Wait until all messages of an upload are acknowledged. Raises if it is not finished."""
     if not stream._is_finished:
         stream._check_open()
         raise Error(_UNFINISHED.format(*_unacknowledged(stream)), "unknown")

@@ -106,7 +106,7 @@ class Group:
         peers = {each.name: each.peer for each in self._pool.replicas.values() if each.is_connected}
         usable = {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
         for peer in usable.values():
-            peer._set_route(0)  # A message for a named peer must not go to another.
+            peer._set_route(0)  # Messages forwarded to a peer chosen by name are never rerouted.
         return usable
 
     async def peers_changed(self) -> None:

@@ -307,7 +307,10 @@ class Pool(verdicts.ReplicaSet):
         return None
 
     def route(self, key_hash: int) -> int:
-        """Return the route by which a forwarded message can find the next peer of its key."""
+        """Pack the group's number and a key's hash into a *route*, for a forwarded message.
+
+        If the message's peer ends before it is sent, `rerouting` chooses another peer by this key.
+        """
         return self.number << 32 | key_hash
 
     def probe(self, replica: Replica) -> None:

@@ -185,7 +185,7 @@ class Sender:
             if stream.is_peer_finished or (is_complete and READER_KEY not in stream.metadata):
                 await stream.acknowledged(stream.sent_count)
                 return
-            if stream.sent_count > 1:  # The first message is not one of the queue.
+            if stream.sent_count > 1:  # The stream's first message is only a header.
                 await stream.acknowledged(stream.sent_count)
             stream.reset(zt.ShuttingDown(STOPPING).passed_on())
 

@@ -29,15 +29,17 @@ class Gap:
         words = metadata.get(wire.GAPS_KEY, b"").split()
         self._is_acknowledged = wire.GAPS_KEY in metadata
         self._is_unaware = position is None and wire.AGE_KEY not in metadata
-        """Whether nothing but an error can show the gap to the subscriber."""
+        """Whether the subscriber cannot detect a gap itself, so the broker must reject it."""
         self._raises = self._is_unaware or wire.RAISES in words
         self._count = self._start = 0
         self.age = math.inf
         """The stream's `wire.AGE`."""
         absent = queue.cursors.absent_of(name)
         self._has_raised = any(cursor.raised_at == cursor.offset for cursor in absent)
-        """Whether the last start has raised, and got no message whose position it could store."""
-        # In a rolling deploy, the old process has read on since the new one loaded its position.
+        """Whether the previous run raised for a gap, and has acknowledged nothing since."""
+        # A position below the oldest message normally means a gap. Two kinds of stored position are
+        # only stale, and are not recorded: one whose gap the previous run has raised, and one that
+        # the old process of a rolling deploy has read past since the new one loaded it.
         is_deploy = queue.cursors.has_other_process(name, wire.reader_of(metadata))
         if position is not None and (wire.RESUMES in words or not (self._has_raised or is_deploy)):
             self._losses.note(*self._key, max(position, queue.origin), is_known=False)
@@ -68,9 +70,9 @@ class Gap:
             ).passed_on()
 
     def until_reported(self, acknowledge: Acknowledge) -> Acknowledge:
-        """Wrap a stream's callback, so that its first acknowledgement ends the loss.
+        """Wrap a stream's callback, so that its first acknowledgement marks the gap as reported.
 
-        A client may open a stream long before its program reaches the gap, and end in between.
+        Opening the stream is not enough, because a client may exit before its program sees the gap.
         """
 
         def report(cursor: Cursor, offset: int) -> None:

@@ -12,7 +12,10 @@ _logger = logging.getLogger("ztransport.broker")
 
 
 class Leftovers:
-    """A message that was sent is *unacknowledged*: its subscriber may still process it."""
+    """The messages that subscribers have not acknowledged when their broker stops.
+
+    Unsent ones are *lost*. Sent ones are only *unacknowledged*, because they may yet be processed.
+    """
 
     def __init__(self, table: Table) -> None:
         self._table = table

@@ -1,7 +1,8 @@
-"""Keeps gateways that list their brokers in different orders from hiding messages.
+"""Detects gateways that list their brokers in different orders.
 
-A broker cannot tell which order is right, so it refuses no gateway. It refuses only the publishes
-that would miss a connected subscriber, and reports to subscribers what their gateway hides.
+A message is *hidden* from a subscriber whose gateway routes the partition to another broker. A
+broker cannot tell which order is right, so it refuses no gateway. It refuses only the publishes
+that would miss a connected subscriber, and reports hidden messages to subscribers.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from ztransport.topics import partition_of
 from ztransport.topics._table import Table
 
 _REPORTED_MAX: Final = 65_536
-"""The most subscribers that are remembered as having got their error. The oldest goes first."""
+"""The most reports of misrouting that are remembered to avoid repeats. The oldest goes first."""
 
 _REMEDY: Final = "give all gateways the same brokers in the same order"
 
@@ -86,7 +87,7 @@ class Misrouting:
     def _report(
         self, topic: bytes, name: str | None, share: Share, number: int
     ) -> zt.Rejected | None:
-        """Return the error for hidden messages, unless the name has had it for this layout."""
+        """Return the error for hidden messages, once for each subscriber and layout."""
         if (key := (topic, name, share.brokers, share.numbers)) in self._reported:
             return None
         self._reported[key] = None

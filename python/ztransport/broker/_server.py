@@ -201,7 +201,7 @@ class Broker:
         return sender
 
     def _check_subscriber(self, stream: zt.Stream) -> None:
-        """Refuse a new subscription, unless it may read. A drain admits those of its topics."""
+        """Check a new stream's gateway. During a drain, only existing topics may be read."""
         if self._has_drained or bytes(stream.payload) not in self._table.topics:
             self._refuse_when_draining()
         self._partitions_check.check_stream(stream)
@@ -235,7 +235,7 @@ class Broker:
         gap = Gap(queue, name, stream.metadata, offset)
         is_late = offset is None and wire.LATE_KEY in stream.metadata
         if is_late and queue.history is not None and not queue.cursors.knows(name):
-            offset = 0  # Others may have reached this new broker sooner, and consumed messages.
+            offset = 0  # A late subscriber replays the history, which others may have consumed.
         with queue.subscribe(name, grace, offset, stream.peer, reader) as cursor:
             queue.backpressure.note_reader(name)
             gap.measure(cursor)

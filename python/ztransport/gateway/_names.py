@@ -90,10 +90,11 @@ class Names:
             is_settled = waiting.cancelled_caught
 
     def _forget_former_brokers(self) -> None:
-        """Free the former node ids of each address that has a broker of its own.
+        """Forget the former node ids of each address that resolves to a broker of its own.
 
-        Another broker may reuse one. Its name would then count as crossed forever, and a planned
-        move of that name would cut the old broker off before it has delivered its backlog.
+        Another broker may reuse such an id. Its host name would then always seem to resolve to the
+        wrong broker, and a planned move of that name would cut the old broker off before it has
+        delivered its backlog.
         """
         for address in self._numbers:
             if (current := self._node_ids(address)) and not self._leads_to_another(address):

@@ -136,7 +136,7 @@ class Gateway:
                 self._relays.remove(scope)
                 self._relay_ended.unpark_all()
         if scope.cancelled_caught:
-            # The broker may have seen the stream.
+            # A retry is not known to be safe, because the broker may have seen the stream.
             raise zt.ShuttingDown(refusals.GATEWAY_STOPPING, "unknown").passed_on()
 
     def stop_relays(self) -> None:

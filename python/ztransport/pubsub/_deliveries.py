@@ -61,9 +61,13 @@ class Outstanding:
             self.receipts.pop(id(receipt[0]), None)
 
     def select(self, deliveries: Sequence[Delivery]) -> list[Receipt]:
-        """Return what a call of ``acknowledge(*deliveries)`` acknowledges."""
+        """Return the receipts of ``deliveries``, or all outstanding ones if none are given.
+
+        Raises `ConfigurationError` where that could acknowledge an unprocessed message.
+        """
         if deliveries and self._is_batch and self.receipts and not self._hold:
-            # A program that passes those that have succeeded would acknowledge all when none has.
+            # A program that passes only its successes would pass nothing if all failed, and that
+            # would acknowledge the whole batch.
             raise zt.ConfigurationError(
                 "a batch is acknowledged as a whole: call acknowledge() without arguments, or pass"
                 " hold=True to subscribe if you acknowledge single messages"
@@ -87,7 +91,7 @@ class Outstanding:
                 f"acknowledge takes each Delivery as an argument, not a {type(delivery).__name__}:"
                 " write acknowledge(delivery) or acknowledge(*batch)"
             )
-        # The message is acknowledged already, or has returned from another process as a copy.
+        # A delivery that has returned from another process is a copy, so it is found by equality.
         receipts = list(self.receipts.values())
         return next((receipt for receipt in receipts if receipt[0] == delivery), None)
 

@@ -59,7 +59,7 @@ class Merge:
         self._stored = _positions.split(position)
         self._position = bytearray(_positions.MARK)
         self._is_plain = _positions.is_plain(position)
-        """Whether positions are those of a single partition. They are until there are more."""
+        """Whether positions have the single-partition format. A second partition ends that."""
         self._is_whole = False
         self.readers: list[Reader] = []
         self._ready: deque[int] = deque()
@@ -171,7 +171,8 @@ class Merge:
         self._report_at = monotonic() + _PROGRESS_SECONDS
         ready = set(self._ready)
         for number, reader in enumerate(self.readers):
-            # Several backlogs can use up the connection's credit, and keep other streams empty.
+            # Several backlogs can use up the connection's credit, so an empty stream may have
+            # messages at the broker. It reports progress too, or it would be cut off as stalled.
             reader.report_progress(has_unread=number in ready or len(ready) > 1)
 
     async def wait_for_message(self, until: Callable[[], bool] = bool) -> Delivery | None:

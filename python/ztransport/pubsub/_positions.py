@@ -57,7 +57,7 @@ async def prepare(source: Source, partition: object, position: object) -> bytes:
     source.has_waited = source.is_continued or not source.is_up
     if not (is_all and is_single):
         return position
-    # It may be of any partition, and would make partition 0 skip messages.
+    # A single position may belong to any partition, and could make partition 0 skip messages.
     await source.query_partitions()
     if source.partitions != 1:
         raise zt.ConfigurationError(

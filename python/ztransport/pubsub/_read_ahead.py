@@ -30,7 +30,7 @@ from ztransport.sync._loop import BackgroundLoop, expired, time_left, wait_slice
 from ztransport.sync._proxy import SharedExitStack
 
 _AHEAD_MIN: Final = 2
-"""Only an attempt to take a second message shows that the first one has emptied its stream."""
+"""The minimum read-ahead. Only a second read shows that the first has emptied its stream."""
 
 _AHEAD_MAX: Final = 1_000
 
@@ -138,7 +138,9 @@ class ReadAhead:
         except zt.Rejected as error:
             if error.code not in {DROPPED, MISROUTED}:
                 raise
-            self._gaps.append(error)  # It is raised only once, and the thread may be interrupted.
+            # The error is queued, because the merge raises it only once, and the thread may be
+            # interrupted.
+            self._gaps.append(error)
             return
         if first is not None:
             self._store(first, count_max)
@@ -171,7 +173,7 @@ class ReadAhead:
         if not self._must_acknowledge:
             self._merge.acknowledge(receipts)
         self.unread += receipts
-        # The count grows only while it is reached, so a burst after a calm time starts slowly.
+        # The read-ahead shrinks to what has arrived, so a burst after an idle time starts slowly.
         self._ahead, self._fetched_at = min(self._ahead, len(receipts)), monotonic()
 
     def _has_gaps(self) -> bool:

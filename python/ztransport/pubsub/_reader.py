@@ -40,7 +40,7 @@ class Feed:
         """The number of the subscriber's messages that the broker reports as dropped."""
 
     def has_ended(self) -> bool:
-        """Whether nothing more will arrive. Messages may still be unread."""
+        """Whether this stream will receive nothing more. Its messages may still be unread."""
         return self.stream._is_closed or self.stream.is_peer_finished
 
     def may_have_missed(self, end: Exception) -> bool:
@@ -192,7 +192,7 @@ class Reader:
 
     def _metadata(self) -> dict[str, bytes]:
         words = [wire.RAISES] * (self._on_gap is None) + [wire.RESUMES] * self._has_begun
-        # The broker takes everything before the position for acknowledged.
+        # The position is the committed offset, as the broker treats all before it as acknowledged.
         epoch = self.cursor.epoch
         metadata = {
             "partition": self._partition,
@@ -224,7 +224,7 @@ class Reader:
 
     def _adopt(self, feed: Feed) -> None:
         """Queue a new stream, or switch to it at once if there is nothing to report."""
-        if not self.cursor.epoch and feed.dropped:  # `resume` counts the gap from there.
+        if not self.cursor.epoch and feed.dropped:  # `resume` measures the gap from this cursor.
             self.cursor = Cursor(feed.start - feed.dropped, feed.epoch)
         if self._successors and self._successors[-1].epoch == feed.epoch:
             self._discard(self._successors.pop())
@@ -247,7 +247,7 @@ class Reader:
         """Switch to the next stream, and report its gap or record it for `Source.raise_losses`."""
         feed = self._successors[0]
         if feed.dropped:
-            with suppress(zt.Error):  # The broker reports the loss to each new stream until then.
+            with suppress(zt.Error):  # The broker repeats the gap until this acknowledgement.
                 feed.stream.acknowledge(1)
         if (missed := self._missed(feed)) != 0:
             self._note_gap(feed, missed)
@@ -257,7 +257,8 @@ class Reader:
             self.cursor = Cursor(feed.start, feed.epoch)
         self.cursor.skip_to(feed.start)
         self._has_begun = True
-        if self.must_resume and self._successors[0] is feed:  # It may have been replaced meanwhile.
+        # `reopen` may have replaced the stream while `on_gap` ran.
+        if self.must_resume and self._successors[0] is feed:
             self._switch_to(self._successors.popleft())
 
     def _note_gap(self, feed: Feed, missed: int | None) -> None:

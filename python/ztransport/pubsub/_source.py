@@ -213,9 +213,10 @@ class Source:
         self.partitions = max(self.partitions, count)
 
     def note_misrouting(self, error: zt.Rejected) -> None:
-        """Keep a broker's report of hidden messages for `raise_losses`, or raise another error.
+        """Keep a `MISROUTED` rejection for `raise_losses`, and raise any other rejection.
 
-        Each broker reports once. Raising before all were asked would fail one start for each.
+        Each broker reports misrouting once. Raising at once would make the program fail once for
+        each broker, so the reports are combined.
         """
         if error.code != wire.MISROUTED:
             raise error
@@ -293,7 +294,7 @@ class Source:
     async def _open_once(
         self, attempt: _Attempt, metadata: Mapping[str, bytes], peer: zt.Peer
     ) -> tuple[zt.Stream, bytes]:
-        """Return a stream and its first message. A spare gateway's may stay ``unanswered``."""
+        """Return a stream and its first message. A slow fallback gateway's stays ``unanswered``."""
         if (stream := attempt.unanswered.get(peer)) is None:
             stream = await peer.open_stream("subscribe", self._name, metadata=metadata)
             attempt.unanswered[peer] = stream

@@ -44,7 +44,8 @@ class MemberEvents(Iterating[MemberEvent]):
     ) -> None:
         super().__init__(loop, events.__anext__, events._put_back)
         self._handling = handling
-        self._is_of_handler = _is_handler(handling)  # It may read in a thread of its own.
+        # This is recorded now, because a handler may iterate in another thread.
+        self._is_of_handler = _is_handler(handling)
 
     def __next__(self) -> MemberEvent:
         """Return the next change. An interrupted call consumes none."""

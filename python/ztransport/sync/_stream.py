@@ -494,7 +494,7 @@ class StreamMethods(Closable[awaited.Stream]):
             except StopIteration:
                 return None
             except _NotWhole:
-                pass  # The message is unread again.
+                pass  # The message was put back, so the loop reads the whole unit.
         return self._receive_in_loop(bytes_max, allocate)
 
     def _receive_in_loop(self, bytes_max: int, allocate: Callable[[int], Any]) -> list[Any] | None:

@@ -23,7 +23,7 @@ from ztransport.topics._cursors import Cursors
 from ztransport.topics._subscription import Cursor
 
 SUSPENSION_SECONDS: Final = 600.0
-"""How long no undeclared cursor is protected after the publishers' wait for one has timed out."""
+"""How long undeclared cursors stay unprotected after one has expired while publishers waited."""
 
 
 class HoldTime(NamedTuple):
@@ -102,7 +102,8 @@ class Backpressure:
         """Return the time until a cursor expires; 0 if it has, or if it is superseded."""
         if not self._time.seconds:
             return 0.0
-        # While its name is connected, the cursor is that of a second process, which may be gone.
+        # A declared reader's cursor never expires, unless its name is connected. The cursor then
+        # belongs to a second process, which may be gone.
         if cursor.name in self.readers and not self._cursors.is_connected(cursor.name):
             seconds = math.inf
         else:
@@ -117,7 +118,7 @@ class Backpressure:
         return is_eligible and self.seconds_left(cursor) > 0
 
     def cause(self) -> Cursor | None:
-        """Return a protected cursor among those that alone keep the oldest message."""
+        """Return a protected cursor that keeps the full queue from freeing its oldest message."""
         for expired in [cursor for cursor in self._waited_for if not self.seconds_left(cursor)]:
             self.give_up(expired)
         return next(filter(self.is_protected, self._cursors.furthest_behind()), None)

@@ -36,7 +36,7 @@ class Cursors:
     def __init__(self, begin: int, on_removed: Callable[[Cursor], object] = id) -> None:
         self.connected: set[Cursor] = set()
         self.absent: dict[Cursor, int] = {}
-        """The sweeps that have found each absent cursor superseded, longest absent first."""
+        """Maps each absent cursor, oldest first, to the sweeps that have found it superseded."""
         self.reserved: set[Cursor] = set()
         """The cursors that no limit may evict yet, because their gateway has just stopped."""
         self.needed = begin
@@ -103,7 +103,7 @@ class Cursors:
             elif other in resumed and (is_continued or reader is None or not other.is_interrupted):
                 self.remove(other)
         added = Cursor(start, name, reader=reader, connection=connection)
-        # A stream may resume the cursor that its own failed attempt has created.
+        # Resuming the cursor of the reader's own failed attempt does not count as resuming.
         attempts = (other.has_resumed for other in resumed if other.reader == reader)
         added.has_resumed = bool(resumed and reader) and all(attempts)
         if name is not None:
@@ -176,7 +176,7 @@ class Cursors:
         self.on_removed(cursor)
 
     def furthest_behind(self) -> Iterator[Cursor]:
-        """Return the absent cursors that alone keep the oldest message."""
+        """Return the absent cursors at the oldest message, unless a connected one needs it too."""
         oldest = self.oldest()
         return takewhile(lambda cursor: cursor.offset == oldest < self.needed, self._by_offset)
 

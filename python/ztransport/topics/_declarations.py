@@ -1,4 +1,8 @@
-"""Validates the names of topics, and tracks the subscribers that are declared for them."""
+"""Validates the names of topics, and tracks their declared subscribers.
+
+A subscriber is *declared* if the broker is configured with its name (``--subscriber``). Messages
+are then kept for it even before it first connects.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Remembers the offsets at which subscribers were evicted, until each is notified."""
+"""Remembers the offsets at which subscribers were evicted, until each is notified.
+
+A *loss* is one such record, for one subscriber and partition. The subscriber's next stream reports
+the messages that were dropped since that offset as a *gap*.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 LOSSES_MAX: Final = 65_536
-"""The most losses that are remembered, for all names and partitions. The oldest goes first."""
+"""The most evictions that are remembered, over all subscribers and partitions, to bound memory."""
 
 
 @dataclass(slots=True)

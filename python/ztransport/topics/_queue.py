@@ -185,7 +185,7 @@ class Queue(Log):
             return
         for cursor in list(islice(filterfalse(backpressure.is_protected, absent), excess)):
             self.evict(cursor, "subscriptions_max")
-        # Protected cursors do not make way for new subscribers, but they too need a bound.
+        # Protected cursors are not evicted for new subscribers, so they get a bound of their own.
         undeclared = (cursor for cursor in absent if cursor.name not in backpressure.declared)
         for cursor in list(islice(undeclared, max(0, len(absent) - self._subscriptions_max))):
             self.evict(cursor, "subscriptions_max")

@@ -212,13 +212,16 @@ class Table:
             yield "broker_places_lost", (reason,), count
 
     def lacking_declared(self) -> Iterator[tuple[Queue | None, str]]:
-        """Yield each declared name that lacks messages of a partition, or of a removed one."""
+        """Yield each configured (declared) subscriber with unacknowledged or dropped messages.
+
+        Each name comes with the partition's queue, which is `None` if the topic has been removed.
+        """
         for topic, declaration in self._declared.items():
             for number, name in product(range(self._partitions), declaration.names):
                 queue = self.topics[topic][number] if topic in self.topics else None
                 is_consumed = queue is None or queue.is_consumed
                 if is_consumed and declaration.reads_only_others(name, number):
-                    continue  # The declared replicas of a service may share the partitions out.
+                    continue  # The replicas of a service may divide the partitions among them.
                 end = 0 if queue is None else queue.end
                 cursor = None if queue is None else queue.cursors.highest(name)
                 dropped = self._losses.count(_label(topic, number), name, end, None, raises=False)
@@ -227,7 +230,7 @@ class Table:
 
 
 def _protected(queues: list[Queue]) -> dict[Queue, Cursor]:
-    """Return a cursor of each queue that keeps its topic from being evicted."""
+    """Return, for each queue that has one, a protected cursor that forbids evicting the topic."""
     return {
         queue: cursor
         for queue in queues

@@ -32,7 +32,7 @@ _CALL_SECONDS: Final = 0.0001
 """The silence allowed for each running call: a program that begins a burst reads no reply."""
 
 _shallow: Final[WeakSet[Peer]] = WeakSet()
-"""The gateways that answer a probe without asking the broker: their programs route for them."""
+"""The gateways with custom routing, which reply to a probe without forwarding it to a broker."""
 
 _lanes: Final[WeakKeyDictionary[Group, Lanes]] = WeakKeyDictionary()
 

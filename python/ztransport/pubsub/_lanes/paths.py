@@ -22,7 +22,7 @@ JITTER_SECONDS: Final = 0.003
 
 PATIENCE_SECONDS: Final = 1.0
 """How long a path may take to respond, which allows for a few retransmissions. It is also the
-interval of comparisons while no call waits for replica.
+interval at which paths are compared while no call is waiting.
 """
 
 _SLOW_SECONDS: Final = 0.03
