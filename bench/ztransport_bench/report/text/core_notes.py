@@ -47,7 +47,7 @@ def with_effect(manifest: Record, scenes: Sequence[Scene]) -> str:
     """Like `sentences`, and warn if a proxy was measured on a server's core."""
     text = sentences(manifest, scenes)
     if any(is_shared(manifest, scene) for scene in scenes):
-        text += " That slows the proxied variants."
+        text += " That slows the proxies."
     return text
 
 
