@@ -46,7 +46,7 @@ def paragraphs(record: Path, summary: Summary) -> list[str]:
             cells.mebibytes(few_bytes[name]) for name in many_bytes
         ],
         f"{many_count:,} connections, MiB": [cells.mebibytes(size) for size in many_bytes.values()],
-        "Each further one, KiB": added_kib,
+        "Each further connection, KiB": added_kib,
     }
     caption = f"The run with {few_count:,} connections is in the record's subfolder `{FEWER}`."
     return [results.table_from_columns(texts_by_title, 2), caption]

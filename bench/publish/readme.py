@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 from comparisons.contenders import protocol as works
 from comparisons.contenders import rounds, tables
-from comparisons.contenders.plan import AIOFASTNET, HTTP, TRIO, UVLOOP
+from comparisons.contenders.plan import SYNC, TRIO, UVLOOP
 from comparisons.contenders.processes import SLEEP, Cell
-from publish import answers, results, second_processor
+from publish import answers, results
 from ztransport_bench.record import Record
 from ztransport_bench.record.validity import STEAL_SHARE_MAX
 from ztransport_bench.report import answer
-from ztransport_bench.report.format import words
 from ztransport_bench.report.format.markdown import quantities
 from ztransport_bench.report.text import other_workloads, recommendation_text
 from ztransport_bench.result import Result
 from ztransport_bench.stats.intervals import Estimate
 
 
-def costs(result: Result, others: Sequence[second_processor.OtherRun]) -> list[str]:
-    """Return the paragraphs on a default run: its advice, its table, and how far to trust them."""
+def costs(result: Result, chart: str) -> list[str]:
+    """Return the paragraphs on a default run: its verdicts, chart, table and conditions."""
     summary = result.summary
     table, caption = results.main_table(summary, with_changes=False)
     printed = answer.of(result)
@@ -29,49 +27,22 @@ def costs(result: Result, others: Sequence[second_processor.OtherRun]) -> list[s
         *recommendation_text.advice_of(summary, result.main).remarks,
         *other_workloads.sentences(summary, result.main),
     ]
-    conditions = [
-        "**How far to trust it.**",
-        results.place(summary),
-        results.disturbance(summary),
-        printed.caption,
-        *printed.notes,
-    ]
-    if others:
-        conditions.append(second_processor.advice(summary, others))
-    return [
-        answers.advice(summary, result.main),
-        " ".join(remarks),
-        table,
-        f"{caption} In the advice, ± gives the 95 % confidence interval.",
-        " ".join(conditions),
-    ]
+    conditions = [results.place(summary), printed.caption, *printed.notes]
+    verdicts = answers.advice(summary, result.main, with_evidence=False)
+    return [verdicts, " ".join(remarks), chart, table, caption, " ".join(conditions)]
 
 
-def http_rates(record: Record) -> str:
-    """State our rate on Trio, and that of the faster HTTP server."""
+def blocking_requests(record: Record) -> str:
+    """State pyzmq's CPU time for a blocking request, divided by ours."""
     samples = tables.samples_of(record)
-    rivals = [Cell(name, works.QUERY_CALLERS) for name in HTTP]
-    fastest = tables.best_rate(samples, rivals, rounds.rate) or rivals[0]
-    our_rate = words.supported(_rate(samples[Cell(TRIO, works.QUERY_CALLERS)]))
-    rivals_rate = words.supported(_rate(samples[fastest]))
-    return (
-        "In a separate test, with 64 small encrypted requests in flight and a handler that awaits "
-        f"a query, one Trio process answers {our_rate} a second, "
-        f"and {fastest.contender} {rivals_rate}."
-    )
-
-
-def request_rates(record: Record) -> str:
-    """State our rate of pipelined requests on Trio, divided by that of the fastest rival."""
-    samples = tables.samples_of(record)
-    ours = samples[Cell(TRIO, works.CALLS)]
-    rivals = samples[Cell(AIOFASTNET, works.CALLS)]
-    ratio = rounds.ratio(ours, rivals, rounds.rate)
+    ours = Cell(SYNC, works.VIEW)
+    (comparison,) = (row for row in tables.comparisons() if row.cell == ours)
+    ratio = rounds.ratio(samples[ours], samples[comparison.bases[0]], comparison.figure)
     if ratio is None:
         raise ValueError("a contender completed no request")
     return (
-        f"With a synchronous handler, its rate is {words.supported(ratio)} times that of a bare "
-        "protocol on aiofastnet, the fastest rival that we measured."
+        f"For a small encrypted request, a pyzmq client needs {ratio.median:.1f} times the CPU "
+        "time of this blocking API."
     )
 
 

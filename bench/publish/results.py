@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from publish import answers
 from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.record import Record
 from ztransport_bench.report.format import cells, markdown, words
 from ztransport_bench.report.tables import added_costs, summary_tables, workload_tables
 from ztransport_bench.report.tables.summary_tables import Column
@@ -13,6 +14,7 @@ from ztransport_bench.report.text import (
     capacity_text,
     conditions,
     core_notes,
+    cpu_costs,
     recommendation_text,
     tail_text,
 )
@@ -48,6 +50,7 @@ def main_table(summary: Summary, *, with_changes: bool) -> list[str]:
     """Return the summary's table without its control, and the caption below it.
 
     With changes, each figure is followed by its difference from plaintext and that one's interval.
+    Without changes, one column has the added CPU time.
     """
     sweep = main_sweep(summary)
     closed = [scene for scene in (sweep.closed, deep(summary)) if scene]
@@ -68,20 +71,34 @@ def main_table(summary: Summary, *, with_changes: bool) -> list[str]:
                 text += f"<br>{difference}"
             texts.append(text)
         texts_by_title[_column_title(column)] = texts
+    if not with_changes and (scene := sweep.stated or sweep.closed):
+        texts_by_title["Added<br>CPU"] = [_added_cpu(scene, variant) for variant in variants]
     if memory := summary_tables.memory_texts(sweep, variants):
         texts_by_title["Server<br>memory, MiB"] = memory
-    caption = _main_caption(sweep, variants, all_cells)
+    tail = list(tail_text.sentences(sweep))
+    if not with_changes and tail_text.added_clause(sweep):
+        del tail[0]  # That sentence states a change.
+    caption = " ".join([_main_caption(sweep, variants, all_cells), *tail])
     return [table_from_columns(texts_by_title), caption]
 
 
+def _added_cpu(scene: Scene, variant: str) -> str:
+    if variant == st.PLAIN:
+        return ""
+    return cpu_costs.added_percent(scene, variant) or words.UNKNOWN
+
+
 def _main_caption(sweep: Sweep, variants: Sequence[str], all_cells: Sequence[cells.Cell]) -> str:
-    caption = list(tail_text.sentences(sweep))
+    caption = []
     if sweep.stated:
         rate = f"{sweep.stated.rate:,.0f} requests a second"
         caption.append(f"Latency and CPU time are per request, at {rate}.")
-        caption.append("CPU time includes the proxies, and is lower at higher rates.")
+        caption.append("At higher rates, batching lowers the CPU time.")
     if summary_tables.memory_texts(sweep, variants):
-        caption.append("Memory is the resident memory of the servers and their proxies.")
+        caption.append("CPU time and resident memory include the proxies.")
+    else:
+        caption.append("CPU time includes the proxies.")
+    caption.append("± gives the 95 % confidence interval.")
     if legend := cells.legend(all_cells, sweep.baseline):
         caption.append(legend)
     if st.MTLS in sweep.variants and st.MTLS not in variants:
@@ -202,7 +219,7 @@ def ladder(result: Result) -> list[str]:
 def origin(summary: Summary) -> str:
     """Say how to repeat a run, and whether it was disturbed or cut short."""
     commit = str(summary.manifest["environment"].get("commit"))[:7]
-    sentences = [f"Measured with `{conditions.command(summary.manifest)}` at commit {commit}."]
+    sentences = [f"The command was `{conditions.command(summary.manifest)}`, at commit {commit}."]
     if summary.throttled:
         sentences.append("A CPU quota throttled the run.")
     elif coverage.machine(summary) == coverage.BUSY:
@@ -231,13 +248,24 @@ def surroundings(summary: Summary) -> str:
     manifest = summary.manifest
     sweep = main_sweep(summary)
     scenes = [scene for scene in (sweep.stated, sweep.closed) if scene]
-    sentences = [place(summary), core_notes.sentences(manifest, scenes)]
+    sentences = [release_note(manifest), place(summary), core_notes.sentences(manifest, scenes)]
     if any(core_notes.is_shared(manifest, scene) for scene in scenes):
         sentences.append("A proxy with its own core would cost less latency and throughput.")
     if suite := (manifest["negotiated"] or {}).get("cipher_suite"):
         sentences.append(f"The cipher was {conditions.CIPHERS.get(suite, suite)}.")
     sentences += proxies(summary)
-    return " ".join(sentences)
+    return " ".join(sentences).strip()
+
+
+def release(record: Record) -> str:
+    """Return the release of ztransport that a manifest or a comparison measured, if it says so."""
+    return str(record["environment"].get("packages", {}).get("ztransport", ""))
+
+
+def release_note(record: Record) -> str:
+    """Name the release that a manifest or a comparison measured; empty if that is unknown."""
+    version = release(record)
+    return f"These figures were measured with ztransport {version}." if version else ""
 
 
 def proxies(summary: Summary) -> Iterator[str]:

@@ -76,7 +76,9 @@ def paragraphs(published: Summary, others: Sequence[OtherRun]) -> list[str]:
             all_cells += ratios
             rows.append([title, words.way(variant), *(_ratio_text(cell) for cell in ratios)])
             title = ""
-    headers = ["Ratio to plaintext", "Variant", *letters]
+    headers = ["Ratio to plaintext", "Variant"]
+    for letter, summary in zip(letters, summaries, strict=True):
+        headers.append(f"{letter}<br>{results.release(summary.manifest)}")
     table = markdown.table_with_text_columns(headers, rows, text_columns=(0, 1))
 
     origins = [f"- **{letters[0]}** is the run above. {results.disturbance(published)}"]
@@ -84,7 +86,11 @@ def paragraphs(published: Summary, others: Sequence[OtherRun]) -> list[str]:
         processor = conditions.processor(summary.manifest["environment"])
         origins.append(f"- **{letter}**, `{record}`, is one {processor}. {results.origin(summary)}")
     legend = cells.legend(all_cells, st.PLAIN)
-    return [f"**{advice(published, others)}**", table, legend, "\n".join(origins)]
+    releases = (
+        "Each column names the release of ztransport that it measured. Where the releases differ, "
+        "a difference may come from the release as well as from the processor."
+    )
+    return [releases, f"**{advice(published, others)}**", table, legend, "\n".join(origins)]
 
 
 def advice(published: Summary, others: Sequence[OtherRun]) -> str:

@@ -22,6 +22,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from comparisons import commands
 from comparisons.contenders import protocol as works
 from comparisons.contenders import published, tables
 from comparisons.membership import table as membership_table
@@ -75,7 +76,7 @@ GRPC_CHART = PAGE.with_name("grpc.svg")
 COSTS_CHART = PAGE.with_name("costs.svg")
 CONTENDERS_CHART = PAGE.with_name("contenders.svg")
 _LEAD_CHART = PAGE.with_name("lead.svg")
-_LEAD_TITLE = "The path, throughput, median latency and CPU time of each variant"
+_LEAD_TITLE = "The path, throughput, median latency and CPU time of each setup"
 _SIZES_CHART = PAGE.with_name("sizes.svg")
 _SIZES_TITLE = "Server CPU time against the size of a message, as a share of plaintext's"
 LADDER_CHARTS = {
@@ -102,10 +103,9 @@ def section(record: Path, result: Result) -> str:
     return _paragraphs("headline", record, [*results.headline(result), chart])
 
 
-def costs(record: Path, result: Result, others: Sequence[second_processor.OtherRun] = ()) -> str:
-    """Build the README's chart link, advice and table, between their marker comments."""
-    chart = f"![{_LEAD_TITLE}]({_LEAD_CHART})"
-    return _paragraphs("costs", record, [chart, *readme.costs(result, others)])
+def costs(record: Path, result: Result) -> str:
+    """Build the README's verdicts, chart link and table, between their marker comments."""
+    return _paragraphs("costs", record, readme.costs(result, f"![{_LEAD_TITLE}]({_LEAD_CHART})"))
 
 
 def grpc(record: Path, summary: Summary) -> str:
@@ -118,16 +118,22 @@ def grpc(record: Path, summary: Summary) -> str:
     decision = decide(summary, sweep=replace(sweep, rates=[]))
     answer = f"{answers.verdict(decision)} {comparison_sentences.of_grpc(scene)}"
     table = results.captioned_table(sweep, "call")
-    return _paragraphs("grpc", record, [answer, *table, chart, _own_origin(summary)])
+    return _of_own_run("grpc", record, summary, [answer, *table, chart])
 
 
-def _own_origin(summary: Summary) -> str:
-    """Describe a section's own run, whose machine may differ from that of the page."""
-    environment = summary.manifest["environment"]
-    version = environment.get("packages", {}).get("ztransport")
-    release = f"ztransport {version} on " if version else ""
-    processor = f"That run used {release}one {conditions.processor(environment)}."
-    return " ".join([results.origin(summary), processor, *results.proxies(summary)])
+def _of_own_run(name: str, record: Path, summary: Summary, paragraphs: Sequence[str]) -> str:
+    """Build a section whose run may be of another release and machine than the rest of the page."""
+    manifest = summary.manifest
+    processor = f"The run used one {conditions.processor(manifest['environment'])}."
+    origin = " ".join([processor, results.origin(summary), *results.proxies(summary)])
+    return _paragraphs(name, record, [results.release_note(manifest), *paragraphs, origin])
+
+
+def _of_comparison(
+    name: str, record: Path, comparison: records.Record, paragraphs: Sequence[str]
+) -> str:
+    """Build a comparison's section, which begins with the release that it measured."""
+    return _paragraphs(name, record, [results.release_note(comparison), *paragraphs])
 
 
 def grpc_chart(summary: Summary) -> str | None:
@@ -155,15 +161,13 @@ def speeds(record: Path) -> str:
 def ratios(record: Path) -> str:
     """Build the ratio table of docs/benchmarks/comparisons.md, between its marker comments."""
     comparison = records.read(record)
-    origin = (
-        f"{_origin_of_contenders(comparison)} "
-        f"`ztransport bench contenders --show {shlex.quote(str(record))}` prints "
-        "every cell, with latencies and CPU time."
-    )
+    show = commands.for_make(f"python -m comparisons.contenders --show {record}")
+    hint = f"`{show}` prints every cell, with latencies and CPU time."
     guided = _guided_cells(comparison)
     current = tables.samples_of({"cells": comparison["cells"], "cells_before": guided})
     builds = tables.ratios(current, ("profile-guided", "plain build")) if guided else ""
-    return _paragraphs("ratios", record, [published.transports(current), builds, origin])
+    parts = [published.transports(current), builds, f"{_origin_of_contenders(comparison)} {hint}"]
+    return _of_comparison("ratios", record, comparison, parts)
 
 
 def _origin_of_contenders(comparison: records.Record) -> str:
@@ -185,10 +189,10 @@ def _parts_of_contenders(record: Path, comparison: records.Record) -> Iterator[t
     origin = _origin_of_contenders(comparison) if _is_partial(comparison) else brief
     for name, (table, workloads) in _PARTS.items():
         if any(cell.work in workloads for cell in samples):
-            yield COMPARISONS, _paragraphs(name, record, [table(samples), origin])
+            yield COMPARISONS, _of_comparison(name, record, comparison, [table(samples), origin])
             origin = brief
-            if name == "http":
-                yield README, _marked(name, record, [readme.http_rates(comparison)], "")
+    if any(cell.work == works.VIEW for cell in samples):
+        yield README, _marked("speed", record, [readme.blocking_requests(comparison)], "")
 
 
 def _is_partial(comparison: records.Record) -> bool:
@@ -244,11 +248,10 @@ def _sections_of_comparison(record: Path, comparison: records.Record) -> list[tu
         case "contenders" if _is_partial(comparison):
             return list(_parts_of_contenders(record, comparison))
         case "contenders":
-            chart = [f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})", ""]
+            chart = f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})"
             caption = readme.rates_without_polling(comparison)
             return [
-                (README, _marked("requests", record, [readme.request_rates(comparison)], "")),
-                (COMPARISONS, _marked("contenders", record, [*chart, caption])),
+                (COMPARISONS, _of_comparison("contenders", record, comparison, [chart, caption])),
                 (COMPARISONS, ratios(record)),
                 *_parts_of_contenders(record, comparison),
             ]
@@ -256,14 +259,14 @@ def _sections_of_comparison(record: Path, comparison: records.Record) -> list[tu
             publishable.check_zeebe(record, comparison)
             begin = f"<!-- {zeebe_table.MARK} begin -->"
             end = f"<!-- {zeebe_table.MARK} end -->"
-            lines = [begin, zeebe_table.overview(comparison), end, "", origin]
-            return [(COMPARISONS, _marked("zeebe", record, lines))]
+            table = "\n".join([begin, zeebe_table.overview(comparison), end])
+            return [(COMPARISONS, _of_comparison("zeebe", record, comparison, [table, origin]))]
         case "membership":
-            lines = [membership_table.overview(comparison), "", origin]
-            return [(COMPARISONS, _marked("membership", record, lines))]
+            parts = [membership_table.overview(comparison), origin]
+            return [(COMPARISONS, _of_comparison("membership", record, comparison, parts))]
         case "gossip-sim":
-            lines = [sim_overview.overview(comparison), "", origin]
-            return [(COMPARISONS, _marked("simulation", record, lines))]
+            parts = [sim_overview.overview(comparison), origin]
+            return [(COMPARISONS, _of_comparison("simulation", record, comparison, parts))]
     raise SystemExit(f"no page shows a record of the kind {comparison['kind']!r}")
 
 
@@ -273,11 +276,12 @@ def _stored_table(record: Path, comparison: records.Record, name: str) -> tuple[
     A record's "tables" maps the names of marks to Markdown tables, each followed by a caption.
     """
     build = comparison["environment"]["python_build"]
-    origin = f"Measured by `{comparison['command']}` {readme.machine(comparison)} ({build})."
+    command = commands.for_make(comparison["command"])
+    origin = f"Measured {readme.machine(comparison)} ({build}). To measure again, run `{command}`."
     parts = [comparison["tables"][name], *_failed_checks(comparison, name), origin]
     for page in sorted(Path("docs").rglob("*.md")):
         if f"<!-- {name}: " in page.read_text(encoding="utf-8"):
-            return page, _marked(name, record, [" ".join(parts)])
+            return page, _of_comparison(name, record, comparison, [" ".join(parts)])
     raise SystemExit(f"no page in docs has the mark '<!-- {name}: RECORD -->' to write behind")
 
 
@@ -309,22 +313,22 @@ def _sections_of_run(record: Path, result: Result) -> list[tuple[Path, str]]:
     summary = result.summary
     publishable.check_run(record, summary, _shown(summary))
     if connection_memory.is_memory(record):
-        table, caption = connection_memory.paragraphs(record, summary)
-        return [(PAGE, _paragraphs("memory", record, [table, f"{_own_origin(summary)} {caption}"]))]
+        parts = connection_memory.paragraphs(record, summary)
+        return [(PAGE, _of_own_run("memory", record, summary, parts))]
     if result.sizes:
         advice, *rest = curve.paragraphs(result)
-        parts = [advice, f"![{_SIZES_TITLE}]({_SIZES_CHART.name})", *rest, _own_origin(summary)]
-        return [(PAGE, _paragraphs("sizes", record, parts))]
+        parts = [advice, f"![{_SIZES_TITLE}]({_SIZES_CHART.name})", *rest]
+        return [(PAGE, _of_own_run("sizes", record, summary, parts))]
     if breakdown.is_breakdown(summary):
         text = breakdown.sentences(summary)
-        return [(PAGE, _paragraphs("breakdown", record, [text, _own_origin(summary)]))]
+        return [(PAGE, _of_own_run("breakdown", record, summary, [text]))]
     if _is_ladder(summary):
         from ztransport_bench.report.charts.plots import MARKS, STEPS
 
         images = [f"![{title}]({path.name})" for path, title in LADDER_CHARTS.items()]
         marks = f"{MARKS} {STEPS}" if summary._steps else MARKS
-        parts = [*results.ladder(result), " ".join(images), marks, _own_origin(summary)]
-        return [(PAGE, _paragraphs("ladder", record, parts))]
+        parts = [*results.ladder(result), " ".join(images), marks]
+        return [(PAGE, _of_own_run("ladder", record, summary, parts))]
     if _is_only_grpc(summary):
         return [(PAGE, grpc(record, summary))] if grpc_scene(summary) else []
     return _sections_of_default_run(record, result)
@@ -349,7 +353,7 @@ def _sections_of_default_run(record: Path, result: Result) -> list[tuple[Path, s
         if sweep.closed:
             paragraphs += handshake_notes.key_exchange(summary.manifest, [sweep.closed])
         texts.append(_paragraphs(name, record, paragraphs))
-    return [(README, costs(record, result, others)), *((PAGE, text) for text in texts)]
+    return [(README, costs(record, result)), *((PAGE, text) for text in texts)]
 
 
 def _published_sweep(summary: Summary, workload: str) -> Sweep:

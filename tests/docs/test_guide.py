@@ -181,14 +181,13 @@ def test_the_readmes_example_prints_the_output_it_shows(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_readmes_example_works_under_asyncio_with_the_two_changes_it_names(tmp_path):
+def test_the_readmes_example_works_under_asyncio_too(tmp_path):
     changes = {
         "import trio": "import asyncio",
         "trio.run(main)": "asyncio.run(main())",
         "await trio.sleep_forever()": "await asyncio.Event().wait()",
     }
-    page, files = PAGES[0].read_text(encoding="utf-8"), []
-    assert all(f"`{new}`" in page for new in list(changes.values())[1:])
+    files = []
     for _, name, text in blocks(PAGES[0], "127.0.0.1"):
         if name.endswith(".py"):
             files.append(tmp_path / name)

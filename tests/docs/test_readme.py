@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import statistics
 from contextlib import nullcontext
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -16,8 +15,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from comparisons.contenders import figure, plan, protocol
-from publish import readme, second_processor, update_docs
+import ztransport
+from comparisons import commands
+from publish import readme, results, second_processor, update_docs
 from tests.support.bench_choices import CPU_US, summary_of
 from tests.support.bench_results import result_of
 from tests.support.checks import Finding
@@ -54,8 +54,60 @@ def test_published_figures_match_the_benchmark_result_file_that_their_page_cites
     assert len(cited) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
 
 
-def test_the_readme_has_at_most_100_lines():
-    assert len(TEXTS[update_docs.README].splitlines()) <= 100
+def test_the_readme_has_fewer_than_950_words():
+    visible = re.sub(r"<!--.*?-->", " ", TEXTS[update_docs.README])
+    assert sum(any(map(str.isalnum, word)) for word in visible.split()) < 950
+
+
+def release_of(record: str) -> str:
+    path = ROOT / record
+    stored = path / "manifest.json" if path.is_dir() else path
+    return results.release(json.loads(stored.read_text(encoding="utf-8")))
+
+
+def test_the_readme_shows_only_figures_of_this_release():
+    cited = MARK.findall(TEXTS[update_docs.README])
+    assert len(cited) >= 2
+    assert {name: release_of(name) for name in cited} == dict.fromkeys(
+        cited, ztransport.__version__
+    )
+
+
+def test_the_figures_of_another_release_begin_by_naming_it():
+    for page, text in TEXTS.items():
+        for record, first_line in re.findall(MARK.pattern + r"\n(.*)", text):
+            if not Path(record).name.startswith("brief-"):
+                assert f"ztransport {release_of(record)}." in first_line, (page, record)
+
+
+@pytest.mark.parametrize(
+    ("stored", "printed"),
+    [
+        (
+            "python -m ztransport_bench.comparisons.grpc_servicers --rounds=6",
+            "make compare NAME=grpc_servicers ARGS=--rounds=6",
+        ),
+        ("python -m comparisons.zeebe --record=new.json", "make compare NAME=zeebe"),
+        (
+            "ztransport bench zeebe --record results/new.json --security tls",
+            "make compare NAME=zeebe ARGS='--security tls'",
+        ),
+        (
+            "python -m tests.stress edge_upstream envoy --record results/new.json",
+            "make stress NAME=edge_upstream ARGS=envoy",
+        ),
+    ],
+)
+def test_a_stored_command_is_printed_for_make_and_without_its_output(stored, printed):
+    assert commands.for_make(stored) == printed
+
+
+def test_each_comparison_that_a_page_tells_make_to_run_exists():
+    makefile = (ROOT / "scripts/make/benchmarks.mk").read_text(encoding="utf-8")
+    known = re.search(r"COMPARISONS := (.*)", makefile)[1].split()
+    named = re.findall(r"make compare NAME=(\w+)", "".join(TEXTS.values()))
+    assert named
+    assert set(named) <= set(known)
 
 
 @pytest.mark.slow
@@ -69,6 +121,8 @@ def test_the_readme_and_its_chart_show_the_summary_of_an_undisturbed_run():
     printed = [row[1:] for row in answer.of(result_of(summary)).sections[0].grid.rows]
     _, _, *lines = (line for line in page.splitlines() if line.startswith("|"))
     rows = [[cell.strip() for cell in line.split("|")[2:-1]] for line in lines]
+    for row in rows:
+        del row[5]  # The summary states the added CPU time in its advice.
     assert len(rows) >= 5
     assert [row for row in rows if row not in printed] == []
     chart = (ROOT / update_docs._LEAD_CHART).read_text(encoding="utf-8")
@@ -107,7 +161,7 @@ def test_a_result_from_arm_joins_those_of_the_other_processors(tmp_path, monkeyp
         page.write_text(TEXTS[page], encoding="utf-8")
     update_docs.main([str(arm)])
     assert f"- **B**, `{arm}`, is one " in update_docs.PAGE.read_text(encoding="utf-8")
-    assert "Among 3 processor models" in update_docs.README.read_text(encoding="utf-8")
+    assert "Among 3 processor models" in update_docs.PAGE.read_text(encoding="utf-8")
 
 
 def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_show(
@@ -120,12 +174,10 @@ def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_s
         update_docs.sections(record)
 
 
-def test_the_ratio_in_the_readme_does_not_depend_on_the_speed_of_the_machine():
-    found = records.read(next((ROOT / "bench/records").glob("contenders-[0-9]*.json")))
-    before = readme.request_rates(found)
-    for sample in (one for cell in found["cells"] for one in cell["samples"]):
-        sample["seconds"] *= 2
-    assert readme.request_rates(found) == before
+def test_the_readmes_ratio_to_pyzmq_is_that_of_the_table_of_blocking_calls():
+    ratio = re.search(r"a pyzmq client needs ([\d.]+) times", TEXTS[update_docs.README])[1]
+    tabulated = re.search(r"\.request\(…\)` +\| +([\d.]+) ", TEXTS[update_docs.COMPARISONS])[1]
+    assert float(ratio) == pytest.approx(float(tabulated), abs=0.06)
 
 
 @pytest.mark.parametrize(
@@ -158,13 +210,6 @@ def test_the_chart_comparing_transports_shows_every_rate_of_its_record() -> None
     assert [rate for rate in rates if f">{rate}<" not in chart] == []
 
 
-def test_the_rival_that_the_readme_calls_fastest_is_the_fastest():
-    found = records.read(next((ROOT / "bench/records").glob("contenders-*.json")))
-    rates = figure.rates(found, protocol.CALLS)
-    fastest = max(plan.PEERS, key=lambda name: statistics.median(rates[name]))
-    assert f"{fastest}, the fastest rival" in TEXTS[update_docs.README]
-
-
 def test_a_table_stored_in_a_record_replaces_only_the_text_between_its_marks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,9 +222,11 @@ def test_a_table_stored_in_a_record_replaces_only_the_text_between_its_marks(
     (page := Path("docs", "guide", "page.md")).parent.mkdir(parents=True)
     page.write_text("before\n<!-- cost: old.json -->\n| 2 |\n<!-- end of cost -->\nafter\n")
     update_docs.main(["new.json"])
-    head, _, tail = page.read_text().partition(" Measured by `measure` at commit ")
-    assert head == f"before\n<!-- cost: new.json -->\n{tables['cost']}"
-    assert re.fullmatch(r".* with Python \S+ \(.*buil.*\)\.\n<!-- end of cost -->\nafter\n", tail)
+    head, _, tail = page.read_text().partition(" Measured at commit ")
+    release = f"These figures were measured with ztransport {ztransport.__version__}."
+    assert head == f"before\n<!-- cost: new.json -->\n{release}\n\n{tables['cost']}"
+    assert re.match(r".* with Python \S+ \(.*buil.*\)\. ", tail)
+    assert tail.endswith("To measure again, run `measure`.\n<!-- end of cost -->\nafter\n")
 
 
 @pytest.mark.parametrize("environment", [{"commit_is_dirty": True}, {"commit": None}])
@@ -205,7 +252,7 @@ def test_every_stored_record_is_cited_by_a_page():
     # A run in the folder of another run is a part of that record.
     stored = [*kept.glob("*.json"), *(run for run in runs if run.parent not in runs)]
     others = re.findall(r"(?m)^- \*\*[B-Z]\*\*, `(\S+)`", TEXTS[update_docs.PAGE])
-    assert sorted(str(one.relative_to(ROOT)) for one in stored) == sorted([*RECORDS, *others])
+    assert sorted(str(path.relative_to(ROOT)) for path in stored) == sorted([*RECORDS, *others])
 
 
 def test_a_table_names_its_failed_checks_and_the_tests_that_may_have_left_out_rows(

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from operator import attrgetter
 
+from comparisons import commands
 from comparisons.contenders import protocol as works
 from comparisons.contenders import rounds
 from comparisons.contenders.processes import TLS
@@ -97,8 +98,9 @@ def _notes(record: Record) -> list[str]:
 
 
 def _measured_as(record: Record) -> str:
+    command = commands.for_make(record["command"])
     return (
-        f"On {record['finished_at'][:10]}, `{record['command']}` ran {record['rounds']} "
+        f"On {record['finished_at'][:10]}, `{command}` ran {record['rounds']} "
         f"interleaved rounds of {record['seconds']:g} s, with a core for each side. "
         f"Zeebe {record['zeebe']} ran on {record['java']}, after a warm-up of "
         f"{record['warmed_s']:.0f} s. Both systems had ECDSA P-256 certificates "

@@ -1,4 +1,4 @@
-"""The comparisons with HTTP and with safe mode: their processes, tables and README sentences."""
+"""The comparisons with HTTP and with safe mode: their processes and tables."""
 
 import re
 import socket
@@ -10,7 +10,7 @@ from comparisons.contenders import plan, protocol, published, rounds
 from comparisons.contenders.__main__ import ENVIRONMENT
 from comparisons.contenders.processes import TLS, Cell, open_stage
 from comparisons.contenders.protocol import Sample
-from publish import readme, update_docs
+from publish import update_docs
 from tests.support.tree import ROOT
 from ztransport_bench import record
 
@@ -85,20 +85,11 @@ def test_safe_mode_stands_beside_the_default_for_servers_and_for_a_client():
     assert "| a client with 64 callers | 5.0 | 5.0 | 5.0 | 8.0 |" in table
 
 
-def test_the_readme_compares_trio_with_the_faster_http_server():
-    changed = {
-        Cell("zt-trio", protocol.QUERY_CALLERS): sample(600),
-        Cell("aiohttp", protocol.QUERY_CALLERS): sample(200),
-    }
-    text = readme.http_rates({"cells": rounds.stored(measured(changed))})
-    assert text.endswith("answers 600 a second, and aiohttp 200.")
-
-
 def test_a_record_of_only_handlers_gives_only_their_sections_and_each_names_its_processor(tmp_path):
     found = record.read(next((ROOT / "bench/records").glob("contenders-[0-9]*.json")))
     record.write(path := tmp_path / "new.json", found | {"cells": rounds.stored(measured({}))})
     sections = update_docs.sections(path)
     names = [re.match(r"<!-- (\w+)", text)[1] for _, text in sections]
     tables = [text for page, text in sections if page == update_docs.COMPARISONS]
-    assert names == ["http", "http", "handlers", "wakeups"]
+    assert names == ["http", "handlers", "wakeups"]
     assert [found["environment"]["cpu_model"] in text for text in tables] == [True] * 3

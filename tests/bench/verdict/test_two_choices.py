@@ -235,7 +235,7 @@ def test_every_figure_of_the_readme_has_its_table_on_the_results_page(default):
         *("Every hop: TLS in the processes", "Every hop: nginx mesh"),
         *("First hop only: TLS in the gateway", "First hop only: TLS at nginx"),
     ]
-    for cell in (cell.strip() for row in rows[1:] for cell in row[1:]):
+    for cell in (cell.strip() for row in rows[1:] for cell in row[1:] if "%" not in cell):
         is_p99 = "\N{EN DASH}" in cell  # It has no difference from plaintext below it.
         assert f" {cell}{' |' if is_p99 else '<br>'}" in results
     assert (
