@@ -28,12 +28,13 @@ from tests.support import tools, tree
 from tests.support.pages import BLOCK
 
 ROOT = Path(__file__).parents[2]
+REFERENCE = ("broker", "cli", "edge", "grpc", "guarantees", "limits", "settings", "tls", "zeebe")
 # The benchmark's pages are left out, because their commands measure for minutes. tests/bench runs
 # those commands with short durations.
 PAGES = [
     ROOT / "README.md",
     *sorted({*ROOT.glob("docs/guide/*.md")} - {*ROOT.glob("docs/guide/benchmark*.md")}),
-    *(ROOT / f"docs/reference/{name}.md" for name in ("grpc", "guarantees", "limits", "zeebe")),
+    *(ROOT / f"docs/reference/{name}.md" for name in REFERENCE),
 ]
 INDEX = ROOT / "examples/README.md"
 EXAMPLE = ROOT / "examples/work_queue.py"
