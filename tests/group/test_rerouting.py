@@ -136,3 +136,33 @@ def test_a_thread_forwards_to_the_next_peer_if_its_choice_has_ended_meanwhile():
         for key in keys:
             sender.send("event", key)
             assert next(unread[group.peer_for(key).address]).payload == key
+
+
+@every_backend
+async def test_an_unsent_message_is_not_dropped_at_the_deadline_of_an_older_one(
+    backend, monkeypatch
+):
+    monkeypatch.setattr(rerouting, "REQUEST_TIMEOUT_SECONDS", 3_600)
+    async with AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        node, router, sender = [await enter(open_node(backend, drain_timeout=0)) for _ in range(3)]
+        group = await zt.open_group(router, [node.address])
+        await until(lambda: group.peers)
+        chosen, peer = group.peer_for("key"), await sender.connect(router.address)
+        await node.aclose()
+        await until(lambda: not group.peers)
+        forwarded, readings, skipped = [], [], 0
+        router.handle("event", lambda each: forwarded.append(each.forward(chosen)))
+        clock = group._pool.now
+        monkeypatch.setattr(group._pool, "now", lambda: readings.append(0) or clock() + skipped)
+        for payload in (b"older", b"newer"):
+            forwarded.clear()
+            await peer.send("event", payload)
+            await until(lambda: forwarded)
+            readings.clear()
+            await until(lambda: len(readings) > 10)
+            skipped += 2_000
+        await until(lambda: router.statistics().undelivered)
+        assert router.statistics().undelivered == 1
+        async with open_node(backend, node.address, drain_timeout=0) as successor:
+            assert (await anext(successor.subscribe("event"))).payload == b"newer"

@@ -29,14 +29,18 @@ def _forward_stranded(pool: Pool) -> bool:
 
 
 async def _forward_when_connected(pool: Pool) -> None:
-    """Wait for a peer as long as `Group.send` does by default, and then drop what is left."""
-    deadline = pool.now() + REQUEST_TIMEOUT_SECONDS
+    """Let each message wait for a peer as long as `Group.send` does by default, then drop it."""
+    has_stranded = True
     try:
         pool.resume()
-        while not _forward_stranded(pool) and pool.now() < deadline and _may_dial(pool):
+        while (has_stranded := not _forward_stranded(pool)) and _may_dial(pool):
+            pool.node._expire_stranded(pool.number, pool.now(), REQUEST_TIMEOUT_SECONDS)
             await pool.wait(pool.changed, POLL_SECONDS)
     finally:
-        pool.node._drop_stranded(pool.number)
+        if (
+            has_stranded
+        ):  # Otherwise a message that another thread has just stranded has its own task.
+            pool.node._drop_stranded(pool.number)
 
 
 def _may_dial(pool: Pool) -> bool:

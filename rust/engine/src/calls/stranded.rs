@@ -32,6 +32,8 @@ pub(super) struct Entry {
     /// The hop that the message was meant for, whose backlog it may count against.
     hop: PeerKey,
     message: Forwarded,
+    /// When [`Calls::expire_stranded`] first saw the message, in seconds on the application's clock.
+    since: Option<f64>,
 }
 
 impl Entry {
@@ -41,6 +43,7 @@ impl Entry {
             key: route.key,
             hop,
             message,
+            since: None,
         }
     }
 }
@@ -147,30 +150,60 @@ impl Calls {
         }
     }
 
-    /// Drops a group's stranded messages. Counts and reports the loss, and returns their credit.
+    /// Drops the stranded messages of a group that have waited for `seconds` at the time `now`. A
+    /// message's wait begins with the first call that sees the message.
+    pub(crate) fn expire_stranded<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &mut Nodes<O>,
+        group: u32,
+        now: f64,
+        seconds: f64,
+    ) {
+        let Some(mut stranded) = self.stranded.remove(&group) else {
+            return;
+        };
+        let mut due = 0;
+        for entry in &mut stranded.entries {
+            due += usize::from(*entry.since.get_or_insert(now) + seconds <= now);
+        }
+        let waiting = stranded.entries.split_off(due);
+        let expired = std::mem::replace(&mut stranded.entries, waiting);
+        drop_entries(connections, nodes, stranded.node, &stranded.cause, expired);
+        if !stranded.entries.is_empty() {
+            self.stranded.insert(group, stranded);
+        }
+    }
+
+    /// Drops all stranded messages of a group.
     pub(crate) fn drop_stranded<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         group: u32,
     ) {
-        let Some(Stranded {
-            node,
-            cause,
-            mut entries,
-        }) = self.stranded.remove(&group)
-        else {
-            return;
-        };
-        for run in entries
-            .make_contiguous()
-            .chunk_by(|a, b| a.subject == b.subject)
-        {
-            let (first, count) = (&run[0], run.len() as u64);
-            report_undelivered(nodes, node, first.hop, &first.subject, count, &cause);
-            for entry in run {
-                entry.message.release(connections, entry.hop);
-            }
+        if let Some(all) = self.stranded.remove(&group) {
+            drop_entries(connections, nodes, all.node, &all.cause, all.entries);
+        }
+    }
+}
+
+/// Counts and reports the loss of stranded messages, and returns their credit.
+fn drop_entries<O: Os>(
+    connections: &mut Connections<O>,
+    nodes: &mut Nodes<O>,
+    node: u32,
+    cause: &Failure,
+    mut entries: VecDeque<Entry>,
+) {
+    for run in entries
+        .make_contiguous()
+        .chunk_by(|a, b| a.subject == b.subject)
+    {
+        let (first, count) = (&run[0], run.len() as u64);
+        report_undelivered(nodes, node, first.hop, &first.subject, count, cause);
+        for entry in run {
+            entry.message.release(connections, entry.hop);
         }
     }
 }
