@@ -92,9 +92,9 @@ class Error(Exception):
     _operator_remedy = ""
     """Set if only an edge's operator can prevent this error. It is logged there, and not sent."""
 
-    _is_deliberate = False
-    """Whether application code created this error. The Rust extension clears it on the errors that
-    it creates.
+    _is_deliberate = True
+    """Whether application code created this error. `__init__` decides, and only an application's
+    subclass can skip that method. The Rust extension clears it on the errors that it creates.
     """
 
     def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:

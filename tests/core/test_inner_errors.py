@@ -223,3 +223,31 @@ def test_a_configuration_error_inside_a_handler_is_logged_as_a_handler_failure(
 
     backend.run(main)
     assert "the handler of 'join' failed: ConfigurationError" in caplog.text
+
+
+class SoldOut(zt.Rejected):
+    def __init__(self):
+        self.code, self.text, self.retry = 404, "sold out", "failed"
+        self.fault_code = zt.Rejected(404).fault_code
+
+
+class Textless(zt.Error):
+    def __init__(self):
+        pass
+
+
+@pytest.mark.parametrize("call", [request, stream])
+@pytest.mark.parametrize(
+    ("kind", "expected", "text"),
+    [(SoldOut, zt.Rejected, "sold out"), (Textless, zt.HandlerFailure, "the handler failed")],
+)
+async def test_a_subclass_that_skips_the_constructor_is_its_handlers_reply(
+    call, kind, expected, text
+):
+    def handler(_):
+        raise kind
+
+    async with pair(TrioBackend()) as (server, peer):
+        serve(server, "work", handler)
+        with pytest.raises(expected, match=text):
+            await call(peer, "work")
