@@ -54,7 +54,8 @@ async def test_unsent_messages_go_to_the_next_peer_of_their_keys_in_order(backen
     async with stalled(backend, 3) as (router, group, unread), backend.tasks() as tasks:
         owners = [group.peer_for(key).address for key in KEYS]
         gone = max(unread, key=lambda node: owners.count(node.address))
-        await until(lambda: unread[gone].buffered_bytes)
+        # A crash would lose the messages that are still on the wire.
+        await until(lambda: gone._unread() == NARROW.subject_window_count)
         if ending == "drain":
             tasks.start(lambda: gone.drain(3_600))
         else:
