@@ -76,7 +76,10 @@ async def test_a_handlers_error_is_retry_safe_only_if_the_handler_created_or_for
                 "work", [f"{one} {origin}".encode() for one in CLASSES]
             )
             found = {name: error.retry_safe for name, error in zip(CLASSES, errors, strict=True)}
-            assert found == dict.fromkeys(CLASSES, is_safe), origin
+            expected = dict.fromkeys(CLASSES, is_safe)
+            if origin == "own":  # The caller gets a `HandlerFailure` in place of these.
+                expected |= {"ConfigurationError": False, "ListenFailed": False}
+            assert found == expected, origin
 
 
 @through
