@@ -195,8 +195,8 @@ async def subscribe(
             offset, and is declared as ``NODE_ID#NAME``. Default: none, so the node id alone is the
             name.
         durable: With `False`, the broker keeps no offset after the block, as suits each client of a
-            web server. Such a subscriber needs neither a name nor acknowledgements. Default:
-            `True`.
+            web server. Such a subscriber needs neither a name nor acknowledgements.
+            Default: `True`.
         hold: With `True`, any number of messages may be unacknowledged, also in several tasks.
             Default: `False`, so each message or batch must be acknowledged before the next read.
         partition: Selects one partition by its number. By default, and with ``"all"``, it reads
