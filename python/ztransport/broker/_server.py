@@ -108,7 +108,8 @@ class Broker:
         if self._is_draining:  # The test is inline, because a call would slow every publish.
             self._refuse_when_draining()
         metadata = message.metadata
-        self._partitions_check.check(message.peer, metadata)
+        if self._partitions_check.refused or wire.GATEWAY_KEY in metadata:
+            self._partitions_check.check(message.peer, metadata)
         if self._misrouting.readers and message.peer not in self._layouts.unanimous:
             self._misrouting.check_publish(metadata.get("topic", b""), metadata)
         name, topics, payload = metadata.get("topic", b""), self.topics, message.payload
