@@ -399,5 +399,6 @@ async def ask(
         raise
     finally:
         replica.end()
-    verdicts.replied(pool, replica, call.subject)
+    if verdicts.needs_verdict(pool, replica, call.subject):
+        call.ended(replica, None)
     return reply

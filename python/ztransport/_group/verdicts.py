@@ -125,14 +125,19 @@ def report(
         _count_error(pool, replica, error)
 
 
-def replied(pool: ReplicaSet, replica: Replica, subject: str) -> None:
-    """Record the reply to a request, if that can change a verdict. Most replies cannot.
+def needs_verdict(pool: ReplicaSet, replica: Replica, subject: str) -> bool:
+    """Whether the reply to a request can change a replica's health. Most replies cannot.
 
     `Router::needs_verdict` in the extension has the same condition. Hot paths skip this call for a
     ZT/1 replica that has no failures and no suspicion.
     """
     is_suspected = subject in replica.suspicion or (subject, "") in replica.failing_callers
-    if pool.is_grpc or replica.failures or is_suspected:
+    return pool.is_grpc or replica.failures > 0 or is_suspected
+
+
+def replied(pool: ReplicaSet, replica: Replica, subject: str) -> None:
+    """Record the reply to a request that has no caller at an edge."""
+    if needs_verdict(pool, replica, subject):
         report(pool, replica, None, subject)
 
 
