@@ -168,7 +168,8 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         self.engine.get().with(self.engine.py(), |core| {
             core.thread_pacer.note_wait();
             if core.is_flush_due {
-                // The write may let another thread run, which must not be the woken event loop.
+                // The wake-up is withdrawn first, because the write may let the event loop's thread
+                // run, which would find nothing to do.
                 if !dispatch::needs_loop(core) {
                     self.application_threads.withdraw_flush();
                 }

@@ -48,7 +48,8 @@ pub(crate) fn closed(py: Python<'_>, what: &str) -> PyErr {
     error(py, "Closed", &format!("this side closed the {what}"), None)
 }
 
-/// Returns the error of a wait whose engine has closed. It may be for a request that has run.
+/// Returns the error of a wait whose engine has closed. A retry is not known to be safe, because
+/// the request may have run.
 pub(crate) fn closed_while_waiting(py: Python<'_>) -> PyErr {
     let text = "this side closed the node";
     error(py, "Closed", text, Some(Retry::Unknown))

@@ -230,8 +230,8 @@ fn apply(
     }
 }
 
-/// Ends a stream that both sides have finished, and whose messages the peer has all consumed, unless
-/// it has left.
+/// Ends a stream that both sides have finished. That acknowledges all sent messages, unless the
+/// peer has sent LEAVE.
 fn complete(stream: &Bound<'_, StreamCore>) -> PyResult<()> {
     if let Some(sent) = (stream.get().state).with(|state| (!state.peer_left).then_some(state.sent))
     {

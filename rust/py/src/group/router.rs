@@ -18,8 +18,8 @@ use crate::runtime::notifier::Notifier;
 
 pub(super) type Replica<'py> = Bound<'py, CallCounts>;
 
-/// A request that the event loop must continue: its tally, its position there, and its reply or
-/// error. The last is `None` if the request has yet to be sent.
+/// A request that the extension defers to the group's Python code: its tally, the index of its
+/// slot, and its reply or error. The last is `None` if the request has yet to be sent.
 type Deferred = (Py<PyAny>, usize, Option<Py<PyAny>>);
 
 impl Traverse for Deferred {

@@ -94,7 +94,7 @@ impl Slots {
         self.ended == self.slots.len()
     }
 
-    /// Whether the caller need wait no longer.
+    /// Whether the quorum is reached or every slot has ended, so that the caller can return.
     pub(super) fn is_decided(&self, quorum: Option<usize>) -> bool {
         let has_quorum = quorum.is_some_and(|quorum| self.replies >= quorum);
         !self.slots.is_empty() && (has_quorum || self.is_complete())

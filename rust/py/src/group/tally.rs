@@ -1,8 +1,9 @@
 //! One call of a group, and its outcome at each replica that it goes to.
 //!
-//! The requests belong to the tally, not to its caller, and are counted as running until the engine
-//! ends them. So they continue beyond a quorum, and an exception that interrupts the caller at any
-//! point cannot leak a count.
+//! The tally has a *slot* for each replica, and a *position* is the index of a slot. The requests
+//! belong to the tally, not to its caller, and are counted as running until the engine ends them.
+//! So they continue beyond a quorum, and an exception that interrupts the caller at any point
+//! cannot leak a count.
 
 use std::mem::replace;
 use std::sync::atomic::AtomicU8;

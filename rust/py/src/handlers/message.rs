@@ -224,8 +224,9 @@ impl Message {
         self.forward_stamped(py, peer, subject, None)
     }
 
-    /// Forwards the message with its own route. Other threads may have chosen the same peer for
-    /// other keys in the meantime.
+    /// Forwards the message with the given group and key (see `PeerHandle::route`). The peer's
+    /// stored route may be stale, because other threads may have chosen the same peer for other
+    /// keys.
     fn _forward_routed(
         &self,
         peer: &Bound<'_, PeerHandle>,

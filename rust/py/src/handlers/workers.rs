@@ -118,7 +118,7 @@ impl Job {
             Job::Message(message) => {
                 let replied = message.get().fault(py, chosen);
                 let abandoned = abandon(py, message.get());
-                // The sender or the codec counts a refusal of work that has not started.
+                // Unstarted work is not counted here, because the sender or the codec counts it.
                 if chosen.retry != Retry::NotStarted {
                     note_cancelled(py, message.get())?;
                 }

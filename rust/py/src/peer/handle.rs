@@ -201,7 +201,8 @@ impl PeerHandle {
         is_shared
     }
 
-    /// Returns the route of a message that is forwarded to this peer now.
+    /// Returns the group and key that last selected this peer. If the peer ends before a forwarded
+    /// message is sent, the group uses them to choose another peer.
     #[inline]
     pub(crate) fn route(&self) -> Option<Route> {
         let route = self.route.load(Ordering::Relaxed);

@@ -50,7 +50,7 @@ impl Drop for Polling<'_> {
 pub(crate) struct ApplicationThreads {
     lock: Py<LoopLock>,
     wakeups: Wakeups<AtomicU32, Descriptors>,
-    /// The thread that has the right of [`Polling`] and uses it, or 0.
+    /// The thread that currently polls the engine in place of the event loop ([`Polling`]), or 0.
     poller: AtomicUsize,
     /// Whether the lock's holder is delivering events, so that it must keep the lock.
     is_in_turn: AtomicBool,

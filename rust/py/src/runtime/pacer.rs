@@ -1,6 +1,7 @@
-//! Decides when to write a message immediately: after a pause in sending, because the task may go
-//! on to compute, and the event loop cannot flush meanwhile; and in a blocking thread that will
-//! wait next.
+//! Decides when to write a message immediately, instead of batching it.
+//!
+//! A message after a pause is written at once, because its task may go on to compute and keep the
+//! event loop from flushing. So is the message of an application thread that will block next.
 
 use std::time::{Duration, Instant};
 

@@ -13,7 +13,7 @@ const LEFT: &str = "the peer has left the stream";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     Normal,
-    /// Through an exception.
+    /// An exception has ended the application's use of the stream.
     Failed,
     /// The stream is forwarded, and the next hop has sent LEAVE. Its messages stay unacknowledged.
     Forwarded,
@@ -25,7 +25,8 @@ impl State {
         // A call to a gRPC server that is still running is cancelled, because the server may never
         // send anything again.
         let is_running_call = self.outbound.is_some() && !self.ended;
-        // Held messages may fill the window of a peer that has more to send.
+        // Held (read but unacknowledged) messages force a reset if the peer has more to send,
+        // because they may fill its flow-control window.
         let may_hold = !self.is_served && (self.ended || exit == Exit::Forwarded);
         if exit == Exit::Failed {
             Some((FaultCode::Aborted, LEFT))
@@ -60,8 +61,8 @@ impl StreamCore {
         self.report_demand(py)
     }
 
-    /// Sends LEAVE, so that the peer stops waiting for acknowledgements. On a handler's stream, the end of
-    /// the handler decides that instead.
+    /// Sends LEAVE, so that the peer stops waiting for acknowledgements. A handler's stream sends
+    /// none, because the end of the handler decides what is acknowledged.
     fn stop_acknowledging(&self, py: Python<'_>) -> PyResult<()> {
         let is_owed = |state: &State| !state.is_served && !state.ledger.is_settled();
         let Some((on, id)) = self

@@ -50,7 +50,7 @@ pub(crate) struct State {
     pub(crate) reset: Option<StreamError>,
     /// Whether `failure` has been raised to the application.
     pub(crate) is_failure_raised: bool,
-    /// Whether it has been raised to a task that sends or awaits acknowledgements.
+    /// Whether `failure` has been raised to a task that sends or awaits acknowledgements.
     pub(crate) has_sender_seen_failure: bool,
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
@@ -62,7 +62,7 @@ pub(crate) struct State {
     /// The stream to which `reader` forwards messages. The reference is weak, because two streams
     /// may forward to each other.
     pub(crate) sink: Option<Py<PyWeakrefReference>>,
-    /// The stream that this one was last forwarded to, which the sender may inquire about.
+    /// The stream that this one was last forwarded to, whose progress is reported to the sender.
     pub(crate) forwarded_to: Option<Key>,
     pub(crate) target: Option<Box<Target>>,
     pub(crate) laziness: Laziness,
