@@ -163,17 +163,18 @@ class Error(Exception):
         if not self._has_escaped():
             if self._is_deliberate or self._is_passed_on or is_exposed:
                 return self
-            # A forward has failed at once. The text names the next hop, so only the cause is sent,
-            # as the engine does for a forward that fails later.
+            # The error is from `Message.forward`. Its text names the next hop, so only the cause is
+            # sent, as the engine does for a forward that fails later.
             sent = Error(self.cause, self.retry)
             sent.fault_code = self.fault_code
             return sent.passed_on()
-        # The text may name internal services. That of `NotSupported` is about the handler's code.
+        # The error's text is hidden, because it may name internal services. The text of
+        # `NotSupported` is kept, because it only describes the handler's code.
         has_text = is_exposed or isinstance(self, NotSupported)
         text = f"{_NESTED_FAILURE}: {self.text}" if has_text else _NESTED_FAILURE
         sent = HandlerFailure(text, self._retry_after_handler())
-        # The code of an outage is kept. Any other code would describe the nested call, but the
-        # caller would apply it to its own.
+        # The caller gets the fault code only if it reports an outage. Any other code describes the
+        # nested call, but the caller would apply it to its own.
         outages = ConnectionLost, DeadlineExceeded, Overloaded, ShuttingDown
         if any(self.fault_code == kind.fault_code for kind in outages):
             sent.fault_code = self.fault_code
@@ -470,5 +471,5 @@ class ListenFailed(ConfigurationError, OSError):
         return type(self), (self.text,), {**self.__dict__, "errno": self.errno}
 
 
-# Nothing raises these, but stored pickles of 0.15.0 and older name them, and must still load.
+# Nothing raises these names, but pickles from 0.15.0 and older use them, and must still load.
 _MessageStalled, _MetadataTooLarge = ConnectionLost, LimitExceeded

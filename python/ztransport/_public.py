@@ -24,7 +24,7 @@ def public(module: str) -> Callable[[_Thing], _Thing]:
 
 
 def _bind_annotations(cls: type) -> None:
-    """Tie annotations to the class's file. Strings are resolved in whatever ``__module__`` is."""
+    """Make a class's string annotations resolve in its own file after ``__module__`` changes."""
     annotations, fields = inspect.get_annotations(cls), getattr(cls, "__dataclass_fields__", {})
     for name, hint in annotations.items():
         if isinstance(text := getattr(hint, "__forward_arg__", hint), str):

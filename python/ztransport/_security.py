@@ -45,7 +45,7 @@ _logger = logging.getLogger("ztransport")
 
 
 class Unstated(str):
-    """A default value. It equals the same string from a user, but `isinstance` tells them apart."""
+    """A default string that `isinstance` can tell from an equal one that the user has passed."""
 
     __slots__ = ()
 

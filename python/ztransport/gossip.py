@@ -377,7 +377,8 @@ def seal(
         )
     except (TypeError, OverflowError, ConfigurationError) as error:
         refusal = error
-    # These checks name the argument, and cost more than sealing.
+    # The ranges are checked only after a failure, to name the bad argument, because the checks cost
+    # more than sealing.
     check_range("sender", sender, 1, 2**64 - 1)
     check_range("counter", counter, 1, 2**48 - 1)
     check_range("receiver", receiver, 0, 2**64 - 1)

@@ -28,7 +28,7 @@ class Delegation:
         self._patterns = tuple(map(str, patterns)) or default
 
     def name_of(self, stream: zt.Stream) -> str:
-        """Return the name of a stream's subscriber. Raises `NotAuthorized` for a false claim."""
+        """Return a stream's subscriber name. Raises `NotAuthorized` if the peer may not use it."""
         own = stream.peer.node_id or ""
         name = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace") or own
         is_own = name.partition(SEPARATOR)[0] == own

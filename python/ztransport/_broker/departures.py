@@ -14,10 +14,11 @@ if TYPE_CHECKING:
 
 
 class Departures:
-    """The streams of one subscriber whose handlers still run.
+    """Makes a subscriber's new stream wait until the handlers of its ended streams have returned.
 
     A handler needs several iterations of the event loop to notice that its stream has ended. A new
     subscription in that time would be taken for a second reader with the same name, and refused.
+
     With ``ends_at_finish``, a stream also counts as ended as soon as its peer has finished.
     """
 
@@ -25,12 +26,14 @@ class Departures:
         self._ends_at_finish = ends_at_finish
         self._streams: dict[int, zt.Stream] = {}
         self._ending: set[int] = set()
-        """Each stream adds its key here when it fails, or when its peer finishes."""
+        """The `id` of each stream that has failed, or whose peer has finished. Streams add their
+        own.
+        """
         self._handler_ended = ParkingLot()
 
     @contextmanager
     def of(self, stream: zt.Stream) -> Iterator[None]:
-        """Register a stream while its handler serves it and handles its end."""
+        """Track a stream. Once it has ended, `wait` does not return before this block exits."""
         self._streams[id(stream)] = stream
         stream._report_end_to(self._ending, id(stream))
         try:
@@ -51,5 +54,6 @@ class Departures:
     def _is_over(self, stream: zt.Stream) -> bool:
         if self._ends_at_finish or stream._is_broken_off:
             return True
-        # After both sides have finished, the subscriber may take any time to read the rest.
+        # A stream that both sides have finished counts only once all is acknowledged, because the
+        # subscriber may take any time to read the rest, and new streams must not wait for that.
         return stream._is_closed and stream.acknowledged_count == stream.sent_count

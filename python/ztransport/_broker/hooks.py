@@ -23,7 +23,10 @@ def limit_drain(node: zt.Node, seconds: float) -> None:
 
 
 def permit_lazy_acknowledgements(stream: zt.Stream, messages: int, size: int) -> None:
-    """Let the reader delay acknowledgements that cannot fill a queue of these bounds, or none."""
+    """Let a subscriber delay its acknowledgements if a queue with these bounds has space for that.
+
+    Bounds of 0 withdraw the permission.
+    """
     stream._permit_lazy(messages, size)
 
 

@@ -26,7 +26,9 @@ rust/proto/src/connection/stream.rs names the limit.
 """
 
 BROKER_SILENT: Final = "the broker did not accept the stream in time"
-"""A gateway's only `Overloaded` for a stream that reports an outage, and not a limit."""
+"""The `Overloaded` with which a gateway refuses a stream whose broker does not respond. Unlike its
+other `Overloaded` errors, it reports an outage, so subscribers retry it.
+"""
 
 GATEWAY_STOPPING: Final = "the gateway is stopping: use another"
 """The `ShuttingDown` with which a gateway ends its streams, on both sides."""
@@ -44,7 +46,7 @@ LANE_NOT_OPEN: Final = "zt/publish/"
 
 
 class Kind(Enum):
-    """What an error means beyond its class. Each is named like its text."""
+    """What a refusal means beyond its class. Each member is named like its text's constant."""
 
     QUEUE_FULL = auto()
     ENGINE_QUEUE_FULL = auto()

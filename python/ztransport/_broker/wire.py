@@ -17,9 +17,10 @@ PARTITIONS: Final = Struct("<I")
 """The number of partitions of each topic."""
 
 AGE: Final = Struct("<d")
-"""The seconds since others last consumed a message that a new stream skips, or infinity.
+"""A field of a stream's first message, by which a late subscriber decides whether it has a gap.
 
-For a subscriber that was evicted, it is minus the number of dropped messages.
+It is the seconds since other subscribers last consumed a message that the stream skips, or
+infinity. For a subscriber that was evicted, it is minus the number of dropped messages.
 """
 
 AGE_KEY: Final = "with_age"
@@ -28,13 +29,15 @@ PARTITIONS_KEY: Final = "with_partitions"
 READER_KEY: Final = "subscriber_block"
 
 SUBSCRIBER_KEY: Final = "subscriber_node_id"
-"""A subscriber's name, if that is not just the peer's node id. A gateway names its client."""
+"""The metadata key for a subscriber's name, if that is not just the peer's node id. A gateway puts
+its client's name here.
+"""
 
 SEPARATOR: Final = "#"
 """Stands between the node id and the ``name`` of a `subscribe` call in a subscriber's name."""
 
 PROGRESS: Final = b""
-"""A subscriber's message that reports progress, although it has nothing to acknowledge yet."""
+"""What a subscriber sends while it has nothing to acknowledge, so that it is not cut off."""
 
 LATE_KEY: Final = "subscriber_late"
 """Marks the first stream to a partition that was unreachable when its subscription began."""
@@ -47,13 +50,17 @@ broker reports the gap to each new stream. The value lists `RAISES` and `RESUMES
 """
 
 RAISES: Final = b"raises"
-"""The subscriber has no ``on_gap``, so a gap raises an error in its program."""
+"""A word in `GAPS_KEY`: the subscriber has no ``on_gap``, so a gap raises in its program."""
 
 RESUMES: Final = b"resumes"
-"""The position is where this reader has stopped, and not one that a program has stored."""
+"""A word in `GAPS_KEY`: the position is where a running `subscribe` call has stopped, and not one
+that the program has stored, which may be stale.
+"""
 
 GATEWAY_KEY: Final = "gateway_token"
-"""A gateway's number of partitions, and a token by which a broker finds the layout of a stream."""
+"""The metadata key for a gateway's number of partitions, followed by a token by which a broker
+finds that gateway's layout.
+"""
 
 PARTITIONS_QUERY: Final = {"partition": b"all", PARTITIONS_KEY: b""}
 """The metadata of a ``subscribe`` stream that only asks for the number of partitions."""
@@ -68,7 +75,7 @@ MISROUTED: Final = 3
 """The rejection code for a subscriber whose gateway routes unread partitions to another broker."""
 
 OPEN_READERS_MAX: Final = 32
-"""The most open readers that a `ReaderId` lists."""
+"""The most numbers in `ReaderId.open_numbers`, which bounds the size of the metadata."""
 
 
 class ReaderId(NamedTuple):
@@ -81,7 +88,9 @@ class ReaderId(NamedTuple):
     """Readers are numbered from 1 as they begin."""
 
     open_numbers: tuple[int, ...] = ()
-    """The open readers of the process that may have this one's name, in ascending order."""
+    """The numbers of this process's open `subscribe` calls with the same name, ascending. A broker
+    that still serves one of the others refuses this reader.
+    """
 
     def overlaps(self, other: ReaderId) -> bool:
         """Whether ``other`` is another reader of the same process, and still open."""

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ztransport.config import Accept
 
 is_command: Final = ContextVar("is_command", default=False)
-"""Whether a command opens the node, so that messages must name its options."""
+"""Whether a command opens the node, so that errors name its flags instead of Python arguments."""
 
 _SPELLINGS: Final = {
     "accept": ('accept="{}"', "--accept {}"),
@@ -50,7 +50,7 @@ class Admission:
         self._logged: list[str] = []
 
     def inspect(self, material: Material) -> None:
-        """Record what newly loaded settings trust. This reads the system's CAs, so it blocks."""
+        """Record which kinds of CA newly loaded TLS settings trust. This blocks on file reads."""
         self._refuses_public_clients = material._refuses_public_clients()
         if self._refuses_public_clients:
             self._sole_public_ca = material._sole_public_ca()

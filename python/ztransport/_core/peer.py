@@ -21,8 +21,9 @@ from ztransport._ztransport import PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 
 InSpan: TypeAlias = Callable[..., Any]
-"""Makes a blocking call in a span. It takes the peer or group, the name of the public method, the
-function to call, the subject, the metadata, and the arguments between those two.
+"""The type of tracing's hook that wraps a blocking call in a span. It takes the peer or group, the
+public method's name, the function to call, the subject, the metadata, and then the arguments that
+the function takes between the subject and the metadata.
 """
 
 
@@ -48,7 +49,7 @@ class Peer(PeerHandle):
     """A weak reference to the node that has dialled this peer. It is not set on an inbound peer."""
 
     _lanes: Any
-    """A publisher's lanes to this peer. The first publish sets it."""
+    """The ordered queues (`pubsub/_lanes`) of publishes to this peer. The first publish sets it."""
 
     _open_lanes: dict[str, dict[Peer, int | None]]
     """At a gateway, this client's open lanes, with the broker connection that each has used."""

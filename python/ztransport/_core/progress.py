@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from ztransport._ztransport import StreamCore
 
 _POLLS_MIN: Final = 10
-"""The least number of polls before a stream counts as stalled. Each hop needs two to report."""
+"""How many times a stream is polled for progress within one timeout. Each hop of a forwarded stream
+needs two polls to report.
+"""
 
 
 class Watch:
@@ -33,25 +35,28 @@ class Watch:
         self._moved_at = self._polled_at = self._called_at = self._driver.now()
 
     def pause(self) -> float:
-        """Return the seconds within which to call again, or 0 if the stream has stalled.
+        """Return the seconds within which to call this again, or 0 if the stream has stalled.
 
-        A poll sends a probe, so a stream whose acknowledgements keep coming is never polled.
+        Polling the peer for progress costs a message, so an acknowledgement postpones the poll.
         """
         if self._seconds == math.inf:
             return math.inf
         if self._stream.acknowledged_count > self._acknowledged:
             self.restart()
         now = self._driver.now()
-        # Bytes move in real time, so their progress cannot be compared with a mock clock.
+        # The stream is polled only under a real clock, because bytes move in real time, which
+        # cannot be compared with a mock clock.
         if self._driver.is_real_time():
             self._poll(now)
         return max(0.0, min(self._interval, self._moved_at + self._seconds - now))
 
     def _poll(self, now: float) -> None:
-        # A blocked event loop has not read the peer's reports, so its delay is not counted.
+        # If the event loop was blocked, the timeout is extended by that delay, because the peer's
+        # progress reports could not be read meanwhile.
         self._moved_at += max(0.0, now - self._called_at - 2 * self._interval)
         self._called_at = now
-        # The last poll must not be skipped: a peer may report only with its keepalive pings.
+        # Polls are spaced out, but one always runs at the deadline, because a peer may report
+        # progress only with its keepalive pings.
         if now >= min(self._polled_at + self._interval / 2, self._moved_at + self._seconds):
             self._moved_at = max(self._moved_at, now - self._stream._poll_progress())
             self._polled_at = now

@@ -20,17 +20,21 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 BARE_READ_SECONDS: Final = 30
-"""A caller whose last bare read was this long before a drain began has stopped reading."""
+"""A drain does not wait for a task or thread that reads with ``anext`` or ``next`` if its last read
+was this long before the drain began.
+"""
 
 
 class ReadingLoop:
-    """A token that lives as long as the iterators of a caller's loops over a subscription."""
+    """A token that only a loop's iterator keeps alive, so that its death shows the loop's end."""
 
     __slots__ = ("__weakref__", "creator")
 
     def __init__(self, creator: object) -> None:
         self.creator = creator
-        """The caller that has made the iterator. `asyncio.wait_for` reads in a short-lived task."""
+        """The task that made the iterator. A drain waits for it too, because with
+        `asyncio.wait_for` each read runs in another, short-lived task.
+        """
 
 
 class Reader(InboxReader):
@@ -49,13 +53,13 @@ class Reader(InboxReader):
         return reader
 
     def begin_loop(self, creator: object) -> ReadingLoop:
-        """Return the token that the iterator of a new loop must keep."""
+        """Record that a ``for`` loop begins, and return a token for its iterator to keep alive."""
         loop = self._running_loop() or ReadingLoop(creator)
         self._loop, self.is_bare = ref(loop), False
         return loop
 
     def end_loop_of(self, caller: object) -> None:
-        """Stop counting the loop if ``caller`` runs or has made it, though its iterator lives."""
+        """Stop drains from waiting for an unfinished loop that ``caller`` runs or has made."""
         if (loop := self._running_loop()) is not None and caller in (self._caller, loop.creator):
             self._loop = None
 
@@ -72,7 +76,7 @@ class Reader(InboxReader):
         return next((each for each in callers if not (each is None or self._has_ended(each))), None)
 
     def is_working(self, idle_seconds_max: float) -> bool:
-        """Whether the reader still reads, and is processing a message or has more to take."""
+        """Whether a drain must wait, as the reader still reads and has messages to process."""
         is_recent = self.is_bare and self.seconds_since_read <= idle_seconds_max
         return (is_recent or self._running_loop() is not None) and self.is_busy
 
@@ -81,12 +85,14 @@ class Reader(InboxReader):
 
 
 class Readers:
-    """The readers of one node's subscriptions. Any thread may add one."""
+    """The tasks and threads that read one node's subscriptions. Any thread may add one."""
 
     def __init__(self) -> None:
         self.subscriptions: WeakSet[Inbox] = WeakSet()
         self.broker_subscriptions: set[Callable[[], bool]] = set()
-        """For each open `pubsub.subscribe` block, a test of whether it may still have work."""
+        """For each open `pubsub.subscribe` block, a function that returns whether it may still have
+        messages to process. While one does, a drain keeps the node's peers usable.
+        """
         self._readers: set[ref[Reader]] = set()
         """This is no `WeakSet`, which cannot be iterated while another thread adds to it."""
         self._excused: list[object] = []
@@ -98,7 +104,7 @@ class Readers:
 
     @contextmanager
     def excusing(self, callers: Iterable[object]) -> Iterator[None]:
-        """Exclude these tasks or threads, which wait for a drain and so cannot read."""
+        """Ignore these tasks or threads during the block: they await the drain, so cannot read."""
         callers = list(callers)
         self._excused += callers
         try:

@@ -111,9 +111,10 @@ class Subscription(Inbox):
         return reader
 
     def _end_loops_of(self, caller: object) -> None:
-        """Note that a task or a thread has closed the subscription. Any thread may call this.
+        """Stop drains from waiting for the loops of a caller that has closed the subscription.
 
-        Its loops may be suspended in generators. Other callers may still work on a last message.
+        Those loops may be suspended in generators, and so never end. Other callers may still work
+        on a last message. Any thread may call this.
         """
         if caller is not None:
             for reader in self._readers.copy().values():

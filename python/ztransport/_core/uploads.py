@@ -1,4 +1,8 @@
-"""Confirms an upload at the end of its ``with`` block, so that no message is lost in silence."""
+"""Waits for acknowledgements at the end of an upload's ``with`` block.
+
+An *upload* is a stream that the program has opened and has only sent on. Nothing else would tell
+the program that its messages were lost.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ _STALLED: Final = (
 
 
 async def confirm(stream: StreamCore, informed_tasks: Container[object]) -> None:
-    """Wait until all messages of an upload are acknowledged. Raises if it is not finished."""
+    """Wait until an upload is fully acknowledged. Raises if it stalls, or `finish` is missing."""
     if not stream._is_finished:
         stream._check_open()
         raise Error(_UNFINISHED.format(*_unacknowledged(stream)), "unknown")

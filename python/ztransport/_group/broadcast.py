@@ -32,7 +32,7 @@ async def _wait_for_dial(call: Call, replica: Replica) -> None:
 
 
 async def _queue_for_dial(size: int, call: Call, replica: Replica) -> None:
-    """Wait for a dial within the pending limits, as a request does for a pooled peer.
+    """Wait for a replica's connection, or raise `Overloaded` if too many requests wait for it.
 
     A request continues after its caller has returned with a quorum. Without these limits, a fast
     caller would queue requests without bound for a replica that is slow to connect.
@@ -108,7 +108,10 @@ class Tallies:
         timeout: float | None,
         metadata: Metadata | None,
     ) -> Tally:
-        """Check the arguments of ``request_all``, and return its tally, in any thread."""
+        """Check the arguments of ``request_all``, and return its tally. Any thread may call this.
+
+        The payload and the metadata are copied, because the requests may outlive the call.
+        """
         if quorum is not None and not (type(quorum) is int and 1 <= quorum <= COUNT_MAX):
             check_range("quorum", quorum, 1, COUNT_MAX)
         if timeout is not REQUEST_TIMEOUT_SECONDS and timeout is not None:
@@ -147,7 +150,8 @@ class Tallies:
         self._handle_deferred()
         while not tally.is_decided:
             if pool.is_closed:
-                # The requests may never end, because the engine stops when its last node closes.
+                # The open requests are failed here, because the engine stops when its last node
+                # closes, and would never end them.
                 call.has_run = True
                 for position in range(tally.size):
                     tally.put(position, call.final(pool.closed_error()))

@@ -380,8 +380,8 @@ async def ask(
 ) -> bytes:
     """Send a request to one replica, and return the reply.
 
-    ``began`` is called with the request's waiter, through which the caller can interrupt it.
-    ``sent`` is the peer and the waiter of a request that is on its way already.
+    ``began`` is called with the request's waiter, through which the caller can interrupt it. If
+    ``sent`` is given, nothing is sent: it has the peer and the waiter of a request in flight.
     """
     pool, (peer, waiter) = call.pool, sent or (replica.connection(), None)
     try:

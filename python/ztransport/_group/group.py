@@ -254,7 +254,7 @@ class Group:
                 pool.changed.notify()
 
     async def _finish_request(self, tally: Tally, key: bytes | None, *, idempotent: bool) -> bytes:
-        """Continue a thread's request whose first attempt has failed, or is due for a duplicate."""
+        """Continue a blocking request in the loop, to retry it or to send a duplicate."""
         call, (replica, peer) = (
             self._tallies.call_of(tally, key, idempotent=idempotent),
             tally.slot(0),

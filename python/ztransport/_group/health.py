@@ -106,17 +106,18 @@ class Check:
 
     @property
     def is_behind_upload(self) -> bool:
-        """Whether the check waits behind other output, which still reaches the server."""
+        """Whether the health check is queued behind other output that is still moving."""
         try:
             return self.peer._seconds_since_progress < STALL_SECONDS
         except Error:
             return False
 
     async def result(self, peer: Peer, seconds: float) -> Health | None:
-        """Wait up to ``seconds``, and judge the server at ``peer``; `None` is inconclusive.
+        """Wait up to ``seconds``, and return the health of ``peer``'s server; `None` if unknown.
 
-        Without a reply it is silent if a probe stays unanswered, and otherwise only busy. The check
-        and the probe may both wait behind an upload, so the server is not silent while that moves.
+        Without a reply to the check, the server is silent if a probe stays unanswered too, and
+        otherwise only busy. Both may be queued behind an upload, so the server is not silent while
+        that moves.
         """
         probes = []
         try:

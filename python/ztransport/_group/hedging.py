@@ -99,7 +99,7 @@ class Hedger:
         metadata: Metadata | None,
         sent: tuple[Peer | None, Waiter] | None,
     ) -> bytes:
-        """Like `calls.ask`, with duplicates if the call is idempotent."""
+        """Like `calls.ask`, but a slow idempotent request is also sent to another replica."""
         peer, watched = sent[0] if sent else replica.peer, None
         timeout = call.timeout if sent and call.timeout is not None else call.seconds_left()
         began = call.deadline - timeout if timeout < math.inf else 0.0

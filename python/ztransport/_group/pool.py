@@ -104,15 +104,15 @@ class Pool(verdicts.ReplicaSet):
         super().__init__(node, name, Notifier(node.engine), is_grpc=protocol == "grpc")
         self.protocol: GroupProtocol = protocol
         self.number = next(_numbers)
-        """Identifies the group in the routes of forwarded messages."""
+        """The number by which the engine finds this group, to reroute a forwarded message."""
         self.check_metadata: Callable[[], Metadata | None] = lambda: None
         """Returns the metadata for a health check."""
         self.connections_max = 1
         """The most connections to one replica that `widen` opens, the first one included."""
         self.counts = CallCounts()
-        """The calls that have not returned, and the total of those that earn retry budget.
+        """Counts the group's running calls, and all calls that earn retry budget.
 
-        Threads change it without the loop's lock, so only its methods may be used for that.
+        Threads change the counts without the loop's lock, so use its methods, and never ``+=``.
         """
         self.budget = RetryBudget(self.counts, self.now())
         self.tasks = Tasks(node)
@@ -256,7 +256,7 @@ class Pool(verdicts.ReplicaSet):
             del self._waits[token]
 
     async def peers_changed(self, seen: int | None = None) -> int:
-        """Wait until `peer_changes` is not ``seen``, by default its current value; return it."""
+        """Wait until `peer_changes` differs from ``seen``, or from its value now; return it."""
         self.resume()
         seen = self.peer_changes if seen is None else seen
         while self.peer_changes == seen or self.is_closed:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def reroute(pool: Pool) -> None:
-    """Forward a group's stranded messages, and start a task for those that have no peer yet."""
+    """Forward a group's unsent messages to other peers, in a task if none is connected yet."""
     if not _forward_stranded(pool):
         pool.tasks.start(_forward_when_connected, pool)
 
@@ -37,13 +37,13 @@ async def _forward_when_connected(pool: Pool) -> None:
             pool.node._expire_stranded(pool.number, pool.now(), REQUEST_TIMEOUT_SECONDS)
             await pool.wait(pool.changed, POLL_SECONDS)
     finally:
-        if (
-            has_stranded
-        ):  # Otherwise a message that another thread has just stranded has its own task.
+        # If none was left, nothing is dropped: a message that another thread has just stranded
+        # gets a task of its own.
+        if has_stranded:
             pool.node._drop_stranded(pool.number)
 
 
 def _may_dial(pool: Pool) -> bool:
-    """Whether waiting can help. A draining node dials only while its handlers run."""
+    """Whether the group may still connect. A draining node dials only while its handlers run."""
     node = pool.node
     return not (node._is_draining and pool.balancer.is_empty and node._running_handlers() == 0)

@@ -44,7 +44,7 @@ SUSPICION_MAX: Final = 4
 
 
 class ReplicaSet(ABC):
-    """The state that verdicts read and change. The pool adds the connections.
+    """The state by which a group ejects and restores replicas. `Pool` adds the connections.
 
     The extension's `Router` reads ``is_grpc``, ``is_real_time``, ``replicas`` and ``balancer`` by
     name, which mypy cannot see. It reads them once, so they are never assigned again.

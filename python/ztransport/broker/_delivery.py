@@ -34,11 +34,11 @@ _LONE_FOLLOWERS_MAX: Final = 8
 
 
 class StallRule(NamedTuple):
-    """The time for which a subscriber that is behind may make no progress."""
+    """When a subscriber with a backlog is cut off: after ``seconds`` without any progress."""
 
     seconds: float
     applies_with_space: bool
-    """Whether the time also runs while the queue is not full."""
+    """Whether a stalled subscriber is cut off even while the queue is not full."""
     cut_off: Callable[[zt.Stream, Queue, str], zt.Error]
     """Returns the error for a stalled stream, given the reason's label in the metrics."""
 
@@ -57,7 +57,9 @@ class Feed:
         self._has_task = False
         self._due = Notifier(node.engine)  # It wakes a task without Trio's Python code.
         self._lone_from = -math.inf
-        """The time from which a new message counts as lone; infinite while they come in bursts."""
+        """The time from which the publish handler may deliver a new message inline. It is infinite
+        while messages come in bursts, which a task sends in batches.
+        """
 
     def add(self, stream: zt.Stream, sender: Sender) -> None:
         """Push new messages to an up-to-date subscriber, until it lacks credit for one."""
@@ -71,7 +73,10 @@ class Feed:
             self.queue.unwatch(self._appended)
 
     def _appended(self, messages: list[bytes]) -> None:
-        """Deliver a lone message. The feed watches only while it has sent all earlier ones."""
+        """Send new messages inline, or leave them to `_push_bursts` if they are part of a burst.
+
+        The queue calls this only while the feed has sent all earlier messages.
+        """
         if len(self._followers) <= _LONE_FOLLOWERS_MAX and time.monotonic() >= self._lone_from:
             self._send(messages)
             self._lone_from = time.monotonic() + _BURST_GAP_SECONDS
@@ -84,10 +89,11 @@ class Feed:
             next(iter(self._followers.values())).start(self._push_bursts)
 
     async def _push_bursts(self) -> None:
-        """Run until the subscription that has started this task ends."""
+        """Send what has been queued at each wake-up, until the task's own subscription ends."""
         try:
             while True:
-                # One message that closely follows a lone one makes a burst too.
+                # Inline delivery resumes only when a wake-up during a burst finds a single message.
+                # A single message that closely follows an inline one begins a burst.
                 is_lone = self.queue.end == self._offset + 1 and self._lone_from == math.inf
                 self._lone_from = -math.inf if is_lone else math.inf
                 self._push()
@@ -171,7 +177,7 @@ class Sender:
         self._tasks.cancel_scope.cancel()
 
     async def finish(self) -> None:
-        """End the stream after `run`. The acknowledgements of the messages in flight still count.
+        """End the stream after `run`, and wait for the acknowledgements of messages in flight.
 
         A drain finishes a stream only if it has sent everything, so a clean end shows that nothing
         is lost. A `ztransport.pubsub` client closes its side only when the program next reads,
@@ -190,7 +196,10 @@ class Sender:
             stream.reset(zt.ShuttingDown(STOPPING).passed_on())
 
     def start(self, task: Callable[[], Awaitable[None]]) -> None:
-        """Start a task that ends with the subscription. The caller may be a publish handler."""
+        """Start a task that ends with the subscription, and runs in the subscription's context.
+
+        The caller may be a publish handler, whose context variables the task must not inherit.
+        """
         self._context.run(self._tasks.start_soon, task)
 
     def _send_backlog(self) -> bool:
@@ -228,7 +237,7 @@ class Sender:
             await queue.refused.park()
 
     async def _stalls_before(self, event: Callable[[], Awaitable[None]], reason: str) -> bool:
-        """Wait for an event while the subscriber makes progress. Return whether it has stalled."""
+        """Wait for ``event``, and return `True` if the subscriber's stall timeout passes first."""
         watch = self._watches[reason] = Watch(self._stream, self._rule.seconds)
         while seconds := watch.pause():
             with trio.move_on_after(seconds):

@@ -16,9 +16,10 @@ Acknowledge: TypeAlias = Callable[[Cursor, int], None]
 
 
 class Gap:
-    """The dropped messages before one stream. Create it before the stream subscribes.
+    """The messages that a subscriber has missed before its new stream, as they were dropped.
 
-    ``position`` is the offset that the stream asks for, if any.
+    Create this before the stream subscribes, which removes the absent cursors that it inspects.
+    ``position`` is the offset at which the stream asks to start, if any.
     """
 
     def __init__(
@@ -33,10 +34,15 @@ class Gap:
         self._raises = self._is_unaware or wire.RAISES in words
         self._count = self._start = 0
         self.age = math.inf
-        """The stream's `wire.AGE`."""
+        """The `wire.AGE` for the stream's first message: minus the number of dropped messages, or
+        else the seconds since a message was last consumed. It is infinite if the subscriber has
+        resumed at its committed offset.
+        """
         absent = queue.cursors.absent_of(name)
         self._has_raised = any(cursor.raised_at == cursor.offset for cursor in absent)
-        """Whether the previous run raised for a gap, and has acknowledged nothing since."""
+        """Whether the subscriber's previous run raised an error for a gap, and has acknowledged
+        nothing since.
+        """
         # A position below the oldest message normally means a gap. Two kinds of stored position are
         # only stale, and are not recorded: one whose gap the previous run has raised, and one that
         # the old process of a rolling deploy has read past since the new one loaded it.

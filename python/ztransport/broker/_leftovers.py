@@ -1,4 +1,4 @@
-"""Finds the confirmed messages that subscribers lack when their broker has stopped."""
+"""Finds the messages that a stopping broker has accepted, but its subscribers have not got."""
 
 from __future__ import annotations
 
@@ -22,10 +22,12 @@ class Leftovers:
         self._drained: dict[Queue, list[Cursor]] = {}
         """The subscriptions that the shutdown has ended."""
         self._awaited: dict[Queue, list[Cursor]] = {}
-        """The connected and the unexpired subscribers, for which the shutdown has waited."""
+        """The cursors for which the shutdown has waited: those of connected subscribers, and of
+        absent ones that have not expired.
+        """
 
     def note_shutdown(self) -> None:
-        """Remember who is connected, before a shutdown makes every subscriber absent."""
+        """Remember the connected subscribers, before the shutdown ends their streams."""
         for queue in self._table.queues():
             if connected := queue.cursors.connected:
                 self._drained[queue] = [cursor for cursor in connected if not cursor.is_replaced]
@@ -35,7 +37,7 @@ class Leftovers:
             self._awaited[queue] = [*drained, *filter(backpressure.seconds_left, queue.lagging())]
 
     def subscribers(self) -> tuple[list[str], list[str]]:
-        """Return the names that have lost messages, and those with only unacknowledged ones."""
+        """Return the subscribers with unsent messages, and those with only unacknowledged ones."""
         lost: set[str] = set()
         unacknowledged: set[str] = set()
         for queue, cursors in self._awaited.items():

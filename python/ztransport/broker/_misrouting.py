@@ -24,7 +24,7 @@ _REMEDY: Final = "give all gateways the same brokers in the same order"
 
 
 class Misrouting:
-    """Compares where a broker's messages are with where its subscribers' gateways look for them."""
+    """Checks that each subscriber's gateway routes a partition to the broker with its messages."""
 
     def __init__(self, node: zt.Node, partitions: int, table: Table, layouts: Layouts) -> None:
         self._node, self._partitions, self._layouts = node, partitions, layouts
@@ -35,9 +35,10 @@ class Misrouting:
 
     @contextmanager
     def reading(self, stream: zt.Stream, name: str | None) -> Iterator[None]:
-        """Register a subscriber during the block.
+        """Register a subscriber during the block, so that `check_publish` considers its gateway.
 
-        Raises `Rejected`, once for each name, if its gateway hides unread messages.
+        Raises `Rejected`, once for each subscriber, if this broker has unread messages in a
+        partition that the subscriber's gateway routes elsewhere.
         """
         topic, token = bytes(stream.payload), stream.metadata.get(wire.GATEWAY_KEY)
         if token is None:
@@ -67,9 +68,10 @@ class Misrouting:
                 return
 
     def check_publish(self, topic: bytes, metadata: Mapping[str, bytes]) -> None:
-        """Raise `Overloaded` if nobody reads a message here, and a subscriber expects it elsewhere.
+        """Check a publish against subscribers whose gateways route its partition elsewhere.
 
-        If somebody does read it, the subscribers that will miss it get their error instead.
+        If nobody reads the partition here, the publish is refused with `Overloaded`. Otherwise it
+        is accepted, and the streams of the subscribers that will miss it are reset with an error.
         """
         for token, streams in self.readers.get(topic, {}).items():
             number = partition_of(metadata, self._partitions)
@@ -87,7 +89,7 @@ class Misrouting:
     def _report(
         self, topic: bytes, name: str | None, share: Share, number: int
     ) -> zt.Rejected | None:
-        """Return the error for hidden messages, once for each subscriber and layout."""
+        """Return the error for messages that a gateway hides, or `None` if it was already sent."""
         if (key := (topic, name, share.brokers, share.numbers)) in self._reported:
             return None
         self._reported[key] = None

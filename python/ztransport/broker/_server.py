@@ -46,16 +46,22 @@ A subscriber needs 15 seconds to abandon a frozen gateway. One that hangs costs 
 """
 
 _TIDY_SECONDS: Final = 60.0
-"""How long a new broker keeps consumed messages, and how often it ages superseded cursors."""
+"""How often `Table.tidy` runs. Until its first run, a new broker keeps consumed messages for
+subscribers that are still reconnecting.
+"""
 
 _LAZY_STALL_SECONDS_MIN: Final = 1.0
-"""With a shorter ``credit_timeout``, a lazy acknowledgement could be taken for a stall."""
+"""The shortest ``credit_timeout`` with which subscribers may delay their acknowledgements. With a
+shorter one, such a delay could be mistaken for a stall.
+"""
 
 _PARTITION_CHOICES: Final = frozenset({"partition", "key", wire.READER_KEY})
-"""The metadata with which a subscription selects a partition."""
+"""The metadata keys that show that a stream means one partition, and not the whole topic."""
 
 _DELIVERY_SHARE: Final = 0.8
-"""The share of ``drain_timeout`` for delivering. Running calls and closing need the rest."""
+"""The share of ``drain_timeout`` for delivering queued messages. The rest is for running calls, and
+for closing the connections.
+"""
 
 _logger = logging.getLogger("ztransport.broker")
 
@@ -113,8 +119,9 @@ class Broker:
         if self._misrouting.readers and message.peer not in self._layouts.unanimous:
             self._misrouting.check_publish(metadata.get("topic", b""), metadata)
         name, topics, payload = metadata.get("topic", b""), self.topics, message.payload
-        # A user or a message that fits keeps the topic alive, and `using` would cost much more.
-        # A subclass may override `using`, and so must see every message.
+        # This fast path skips `Topics.using`, which is slow and only keeps the topic from being
+        # removed. That cannot happen if the topic is in use or the message fits. A subclass may
+        # override `using`, so it never gets the fast path.
         if type(topics) is Topics and (queues := self._table.topics.get(name)) is not None:
             is_routed = topics.partitions > 1 or "partition" in metadata
             queue = queues[partition_of(metadata, topics.partitions) if is_routed else 0]
@@ -129,7 +136,7 @@ class Broker:
 
     @contextmanager
     def _using(self, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Queue]:
-        """Yield a partition's queue. Its limits refuse a call before any work is done."""
+        """Yield a partition's queue. If a limit refuses the topic, the caller gets that error."""
         try:
             with self.topics.using(topic, metadata) as partition:
                 yield queue_of(partition)
@@ -158,7 +165,8 @@ class Broker:
         """Queue a stream's messages, and acknowledge exactly those that the queue has accepted."""
         queued, topic, is_direct = 0, bytes(stream.payload), wire.GATEWAY_KEY not in stream.metadata
         async for batch in stream.batches(hold=True):
-            # A drain cancels this task, but not before it gets a batch that has already woken it.
+            # The drain is checked again, because its cancellation does not reach a task that a
+            # batch has already woken.
             self._refuse_when_draining()
             if self._misrouting.readers and (is_direct or not self._layouts.unanimous):
                 self._misrouting.check_publish(topic, stream.metadata)
@@ -188,8 +196,9 @@ class Broker:
             await sender.finish()
 
     async def _deliver(self, stream: zt.Stream, queue: Queue, cursor: Cursor, gap: Gap) -> Sender:
-        """Send messages until the subscriber finishes, or a drain is over."""
-        # A subscriber may delay its acknowledgements, where that cannot fill the queue.
+        """Send messages until the subscriber unsubscribes, or `drain` stops the sender."""
+        # The subscriber may batch its acknowledgements if the queue is large enough that the delay
+        # cannot fill it.
         if self._stall_rule.seconds >= _LAZY_STALL_SECONDS_MIN and not self._is_draining:
             hooks.permit_lazy_acknowledgements(stream, *queue.capacity)
         first = self._first_message(stream, cursor.offset, gap.age)
@@ -202,7 +211,10 @@ class Broker:
         return sender
 
     def _check_subscriber(self, stream: zt.Stream) -> None:
-        """Check a new stream's gateway. During a drain, only existing topics may be read."""
+        """Refuse a stream whose gateway has the wrong partitions, or that a drain excludes.
+
+        While a drain is delivering, subscribers may still connect to the topics that exist.
+        """
         if self._has_drained or bytes(stream.payload) not in self._table.topics:
             self._refuse_when_draining()
         self._partitions_check.check_stream(stream)
@@ -229,7 +241,7 @@ class Broker:
     def _subscribed(
         self, stream: zt.Stream, queue: Queue, name: str | None
     ) -> Iterator[tuple[Cursor, Gap]]:
-        """Subscribe during the block. A subscriber can resume unless it has unsubscribed."""
+        """Give a stream a cursor during the block, which is kept afterwards unless unsubscribed."""
         grace, offset = self._subscriber_grace, self._requested_offset(stream)
         reader = wire.reader_of(stream.metadata)
         queue.check_name(name, stream.peer, reader)
@@ -249,7 +261,7 @@ class Broker:
                     queue.reserve(cursor, self._stall_rule.seconds)
 
     def _requested_offset(self, stream: zt.Stream) -> int | None:
-        """Return the offset at which a subscriber wants to resume, if it has sent a position."""
+        """Return the offset in a stream's position: 0 if it predates a restart, `None` if none."""
         position = stream.metadata.get(wire.POSITION_KEY, b"")
         if len(position) != wire.POSITION.size:  # Any other value only asks for the epoch.
             return None
@@ -303,15 +315,16 @@ class Broker:
 
 
 def leftovers_of(broker: Broker) -> Leftovers:
-    """Return what the subscribers of a stopped broker lack."""
+    """Return the record of the messages that a stopped broker has not delivered."""
     return broker._leftovers
 
 
 def _has_unsubscribed(stream: zt.Stream, queue: Queue, cursor: Cursor) -> bool:
-    """Whether a stream that ends gives up its committed offset."""
+    """Whether a stream's end is an unsubscription, so that its committed offset is deleted."""
     if cursor.reader is not None:
         return stream.is_peer_finished
-    # The old stream of a rolling deploy would otherwise keep a second cursor, and cause a replay.
+    # A closed stream counts as unsubscribed if its subscriber is on another connection too. In a
+    # rolling deploy, the old stream would otherwise keep a second cursor, and cause a replay.
     if stream.is_closed_by_peer and queue.cursors.has_successor(cursor):
         return True
     return stream.is_peer_finished and cursor.name not in queue.backpressure.declared
@@ -319,7 +332,7 @@ def _has_unsubscribed(stream: zt.Stream, queue: Queue, cursor: Cursor) -> bool:
 
 @contextmanager
 def _tidying(table: Table) -> Iterator[None]:
-    """Keep consumed messages at the start of the block, and tidy the topics periodically."""
+    """Call `Table.tidy` periodically in the block. Consumed messages stay until its first call."""
     timer = trio.CancelScope()
 
     async def tidy(due: float) -> None:
@@ -331,7 +344,7 @@ def _tidying(table: Table) -> Iterator[None]:
         table.keep_history(False)
 
     table.keep_history(True)
-    # A system task, because a nursery would wrap the block's exceptions in a group.
+    # This is a system task, because a nursery would wrap the block's exceptions in a group.
     trio.lowlevel.spawn_system_task(tidy, trio.current_time() + _TIDY_SECONDS)
     try:
         yield

@@ -221,9 +221,10 @@ class Front(ABC):
 def listener_tls(
     tls: zt.TLSConfig | None, authentication: Interceptor | None, access: Interceptor
 ) -> zt.TLSConfig | None:
-    """Let clients of public CAs connect, if the access rules will check their names.
+    """Return the listener's TLS settings, admitting public CAs if access rules check the names.
 
-    A program's own interceptors, subclasses included, might treat any name as authenticated.
+    They are not admitted with a program's own interceptors, subclasses included, because those
+    might treat any name as authenticated.
     """
     if type(authentication) is not Authentication or type(access) is not Access:
         return tls

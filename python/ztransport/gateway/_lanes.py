@@ -68,7 +68,8 @@ class GatewayLanes:
             return b""
         (number,) = lane_wire.NUMBER.unpack(message.payload)
         subject = lane_wire.subject(*self._layout, number)
-        # A client with another layout needs this reply, or it would delay the healthy brokers.
+        # A retry is refused during a broker's outage only if it names this lane's subject. A client
+        # with another layout must get the reply, or its lane would delay the healthy brokers too.
         if message.metadata.get(lane_wire.RETRY) == subject.encode():
             try:
                 self._brokers.at(number % self._brokers.partitions)

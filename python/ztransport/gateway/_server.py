@@ -106,7 +106,7 @@ class Gateway:
         return len(self._relays)
 
     def _receive_layout(self, lanes: GatewayLanes, message: zt.Message) -> bytes:
-        """Note an outer gateway's partitions, and reply with the number of lanes."""
+        """Record the layout of a gateway in front of this one, and reply with our lane count."""
         partitions = layouts.decode(message.payload).partitions
         self.brokers._partitions_check.note(message.peer, partitions)
         return lane_wire.NUMBER.pack(lanes.count)
@@ -187,7 +187,8 @@ async def _join(client: zt.Stream, broker: zt.Stream) -> None:
     broker._forward_laziness(client)
     try:
         async with serving.tasks() as tasks:
-            # Tasks and nurseries are few, because unwinding them is most of the time of a stop.
+            # One direction runs in this task, because unwinding tasks and nurseries takes most of
+            # the time of a gateway's shutdown.
             tasks.start_soon(_forward, client, broker, tasks)
             await _forward(broker, client, tasks)
     except zt.Error:
@@ -246,7 +247,7 @@ async def _acknowledge(source: zt.Stream, sink: zt.Stream) -> None:
 
 
 async def _forward_end(client: zt.Stream, broker: zt.Stream) -> None:
-    """Give the broker the reason for which a relay ends early."""
+    """End the broker's side of a relayed stream so that the broker learns why it has ended."""
     is_subscription = client.subject == "subscribe"
     if is_subscription and client.is_closed_by_peer:
         await broker.__aexit__(None, None, None)  # `close` would see the exception, and abort.
@@ -357,7 +358,7 @@ class Brokers:
         self._trust(())
 
     def _trust(self, gateways: Iterable[str]) -> None:
-        """Set the outer gateways."""
+        """Set which peers are gateways in front of this one, and may subscribe for others."""
         self._delegation = Delegation(gateways, self._node)
 
     @property
@@ -406,7 +407,8 @@ class Brokers:
         metadata.pop(wire.GATEWAY_KEY, None)
         if stream.subject in _TOPIC_STREAMS:
             metadata[wire.GATEWAY_KEY] = self._announcer.token(follows_layout=_is_standard(self))
-        # A broker's own handler may turn any stream into a subscription.
+        # The subscriber's name is checked on any subject, because a broker's own handler may turn
+        # any stream into a subscription.
         if stream.subject == "subscribe" or wire.SUBSCRIBER_KEY in metadata:
             metadata[wire.SUBSCRIBER_KEY] = self._delegation.name_of(stream).encode()
         return metadata

@@ -416,7 +416,8 @@ def is_status(error: BaseException) -> TypeGuard[Error]:
     """Whether a servicer's exception decides the status, instead of being `unexpected`."""
     if isinstance(error, Rejected):
         return not error._has_escaped()
-    # The node hides a `LimitExceeded` later if it comes from a nested call, and not from this one.
+    # Any `LimitExceeded` counts as a status here. If it comes from a nested call, the node hides it
+    # from the client later.
     return isinstance(error, LimitExceeded) or (isinstance(error, Error) and error._is_passed_on)
 
 

@@ -85,7 +85,7 @@ class Subscriber:
         return iter(partial(self._read_batch, count_max), [])
 
     def _read_batch(self, count_max: int) -> list[Delivery]:
-        """Return up to ``count_max`` messages, or none at the end."""
+        """Return up to ``count_max`` messages, or an empty list once the subscription has ended."""
         ahead, taken = self._ahead, list[Receipt]()
         try:
             try:

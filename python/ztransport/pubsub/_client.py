@@ -1,4 +1,4 @@
-"""`publish` and `subscribe`."""
+"""The async `publish` and `subscribe`, on which the blocking versions are built too."""
 
 from __future__ import annotations
 
@@ -88,7 +88,8 @@ async def publish(  # noqa: C901 - the hot path, in one frame
         if lanes is None or (ticket := lanes.follow(number, timeout)) is None:
             call = through_peer(peer, number, timeout)
         else:
-            # The usual case of `Publish.attempt`. Even a bare coroutine would cost a tenth more.
+            # This inlines the usual case of `Publish.attempt`, in which the lane is open, because
+            # even an empty coroutine would make a publish a tenth slower.
             waiter = None
             try:
                 waiter = peer._request(ticket.subject, payload, timeout, metadata)
@@ -131,7 +132,7 @@ async def publish(  # noqa: C901 - the hot path, in one frame
 
 
 def _call_on_lane(server: Server, number: int, timeout: float | None) -> Publish | None:
-    """Return a call that keeps its order on a lane, or `None` if it must be a plain request."""
+    """Return a publish that keeps its order on a lane, or `None` to send an ordinary request."""
     if type(server) is Peer:
         return through_peer(server, number, timeout)
     if type(server) is zt.Group:
@@ -144,8 +145,9 @@ def _call_on_lane(server: Server, number: int, timeout: float | None) -> Publish
 async def _back_off(
     waiter: Publish | Server, pause: float, deadline: float, budget: RetryBudget | None
 ) -> float:
-    """Wait until a publish may be retried. Return the next pause, or 0 if it must not be."""
-    # An attempt with too little time would time out, and leave the outcome unknown.
+    """Wait until a publish may be retried. Return the next pause in seconds, or 0 to give up."""
+    # Retrying stops two pauses before the deadline: an attempt with too little time would time out,
+    # and the caller could not know whether its message was queued.
     while now() + 2 * pause <= deadline:
         if await waiter._closes_within(pause if budget is None else budget.jittered(pause)):
             break
@@ -157,7 +159,7 @@ async def _back_off(
 
 @cache
 def _through_group() -> Callable[[zt.Group, int, float | None], Publish | None]:
-    """Import the lanes of groups on first use. Groups cost several times this module's import."""
+    """Import the lane code for groups on first use, as it loads far slower than this module."""
     from ztransport.pubsub._lanes.groups import through_group
 
     return through_group
@@ -249,7 +251,7 @@ async def open_subscription(
     position: object,
     on_gap: OnGap | None,
 ) -> AsyncIterator[Merge]:
-    """Subscribe during the block, for the async or the blocking `subscribe`."""
+    """Yield the `Merge` of a subscription, for both the async and the blocking `subscribe`."""
     name = choose_name(name, durable=durable)
     async with claim(server, topic, name, None if partition == "all" else partition) as identity:
         with closing(

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 
 class Cursor:
-    """A subscriber's progress through one partition, during one epoch of its broker."""
+    """How far a subscriber has read and acknowledged one partition.
+
+    The epoch changes when the broker restarts. Offsets then begin again, and need a new cursor.
+    """
 
     __slots__ = ("committed", "early", "epoch", "next_offset")
 
@@ -15,10 +18,12 @@ class Cursor:
         self.committed = offset
         """The offset of the first message that has not been acknowledged."""
         self.early: set[int] = set()
-        """The acknowledged offsets above `committed`. A broker only takes a cumulative count."""
+        """The offsets that were acknowledged out of order, above `committed`. They wait here for
+        the earlier ones, because a broker accepts only a cumulative count.
+        """
 
     def acknowledge(self, offset: int) -> None:
-        """Record that a message is processed."""
+        """Mark a message as processed, and advance `committed` if all earlier ones are too."""
         if offset == self.committed and not self.early:
             self.committed = offset + 1
         elif offset == self.committed:
@@ -27,7 +32,7 @@ class Cursor:
             self.early.add(offset)
 
     def skip_to(self, offset: int) -> None:
-        """Record that the broker no longer has the messages before ``offset``."""
+        """Move the cursor past the messages before ``offset``, which the broker has dropped."""
         if offset > self.committed:
             self.next_offset = max(self.next_offset, offset)
             self.early = {early for early in self.early if early >= offset}

@@ -34,7 +34,9 @@ class Delivery(NamedTuple):
 
 
 Receipt: TypeAlias = tuple[Delivery, Reader, Cursor]
-"""A delivery, with its reader and the cursor that its offset belongs to."""
+"""What is needed to acknowledge a delivery: the delivery, its partition's reader, and the cursor of
+its offset. The reader replaces its own cursor when the broker restarts.
+"""
 
 
 class Outstanding:
@@ -43,20 +45,20 @@ class Outstanding:
     def __init__(self, *, hold: bool) -> None:
         self._hold, self._is_batch = hold, False
         self.receipts: dict[int, Receipt] = {}
-        """The key is the identity of the delivery, because hashing a large payload is slow."""
+        """The receipts by the `id` of their deliveries, because hashing a large payload is slow."""
 
     def add_single(self, receipt: Receipt) -> None:
-        """Record that the program gets one message."""
+        """Record a message that the program has read singly, and has yet to acknowledge."""
         self.receipts[id(receipt[0])], self._is_batch = receipt, False
 
     def add_batch(self, receipts: Iterable[Receipt]) -> None:
-        """Record that the program gets a list of messages."""
+        """Record messages that the program has read as a batch, and has yet to acknowledge."""
         self._is_batch = True
         for receipt in receipts:
             self.receipts[id(receipt[0])] = receipt
 
     def remove(self, receipts: Iterable[Receipt]) -> None:
-        """Forget these messages."""
+        """Stop tracking messages that are acknowledged, or that an interrupted read puts back."""
         for receipt in receipts:
             self.receipts.pop(id(receipt[0]), None)
 
@@ -66,8 +68,8 @@ class Outstanding:
         Raises `ConfigurationError` where that could acknowledge an unprocessed message.
         """
         if deliveries and self._is_batch and self.receipts and not self._hold:
-            # A program that passes only its successes would pass nothing if all failed, and that
-            # would acknowledge the whole batch.
+            # A batch is acknowledged only as a whole. If all messages failed,
+            # `acknowledge(*successes)` would have no arguments, and so would acknowledge them all.
             raise zt.ConfigurationError(
                 "a batch is acknowledged as a whole: call acknowledge() without arguments, or pass"
                 " hold=True to subscribe if you acknowledge single messages"
@@ -96,7 +98,7 @@ class Outstanding:
         return next((receipt for receipt in receipts if receipt[0] == delivery), None)
 
     def warn(self, topic: str) -> None:
-        """Log the oldest message that a block leaves unacknowledged, if there is one."""
+        """Warn of the oldest message that is unacknowledged when the `subscribe` block ends."""
         if receipts := list(self.receipts.values()):
             _logger.warning(
                 "the message at offset %d of %r is not acknowledged, and will come again:"
@@ -107,7 +109,7 @@ class Outstanding:
 
 
 def unacknowledged() -> zt.ConfigurationError:
-    """Return the error of a read that would overlap with the previous message."""
+    """Return the error for a read while the previous message or batch is unacknowledged."""
     return zt.ConfigurationError(_UNACKNOWLEDGED)
 
 

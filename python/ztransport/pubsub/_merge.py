@@ -23,13 +23,17 @@ from ztransport.pubsub._source import Server, Source, node_of
 from ztransport.pubsub._turns import Turns
 
 _PROGRESS_SECONDS: Final = 0.5
-"""How often the partitions that await their turn report progress to their brokers."""
+"""How often the partitions that the program has not come to yet report progress, so that their
+brokers do not cut the subscriber off as stalled.
+"""
 
 _SILENCE_SECONDS: Final = 2.0
 """How long `subscribe` waits for an unresponsive broker, once another has accepted."""
 
 _QUERY_SECONDS: Final = 0.05
-"""How long partition 0 may take to report the number of partitions, before the server is asked."""
+"""How long a new subscription waits for partition 0's stream to report the number of partitions,
+before it sends a separate query for that number.
+"""
 
 _random: Final = random.SystemRandom()  # A program's own seed would repeat one order in each run.
 
@@ -40,10 +44,11 @@ _pack_into: Final = POSITION.pack_into
 
 
 class Merge:
-    """The readers of one `subscribe` call. A message costs the same with any number of them.
+    """Interleaves the partition readers of one `subscribe` call, at a constant cost per message.
 
-    Each reader's number is in one of three states: in `_ready`, at its empty stream, which appends
-    it to `_ready` when something arrives, or in `_parked` while it has no stream.
+    A reader is known by its index in `readers`. That number is in one of three places: in `_ready`
+    if the reader may have a message; registered with its empty stream, which appends it to `_ready`
+    when something arrives; or in `_parked` while the reader has no stream.
 
     Background tasks only open streams, so an unreachable broker delays no other partition. They
     start when the program reads or acknowledges, so a program that hangs stays disconnected.
@@ -59,21 +64,27 @@ class Merge:
         self._stored = _positions.split(position)
         self._position = bytearray(_positions.MARK)
         self._is_plain = _positions.is_plain(position)
-        """Whether positions have the single-partition format. A second partition ends that."""
+        """Whether `Delivery.position` has the 16-byte format for a single partition. Once there is
+        a second partition, positions list them all.
+        """
         self._is_whole = False
         self.readers: list[Reader] = []
         self._ready: deque[int] = deque()
         self._parked: set[int] = set()
         self._ended: set[int] = set()
-        """The readers that may need a new stream. Their streams add them when they end."""
+        """The numbers of the readers that may need a new stream. A stream adds its reader's number
+        when it ends.
+        """
         self._openings: dict[int, ExitStack] = {}
-        """The background task that has last opened each reader's stream."""
+        """By reader number, the stack whose closing cancels the task that opens its stream."""
         self._opening: set[int] = set()
         self._untried: set[int] = set()
         self.changed = Notifier(loop.engine)
-        """Notifies of a message at an empty stream, an opened stream, an error and the end."""
+        """Wakes waiting tasks when an empty stream gets a message, a stream is opened, an error
+        occurs or the subscription ends.
+        """
         self.turns = Turns(loop.engine)
-        """The tasks that wait for a message."""
+        """The lock that lets one task at a time into `wait_for_message`."""
         self._report_at = 0.0
         self._error: Exception | None = None
         self._is_unsubscribing = self.is_closed = False
@@ -81,7 +92,7 @@ class Merge:
         """Whether `take` returns nothing: there is an error, or the subscription is ending."""
 
     def take(self) -> Delivery | None:
-        """Return a message that has arrived. After `None`, call `wait_for_message`.
+        """Return the next message without waiting, or `None` if `wait_for_message` is needed.
 
         This is the hot path, so it reads the stream and advances the cursor in one frame.
         """
@@ -121,7 +132,10 @@ class Merge:
             self._fail(error)
 
     def _set_aside(self, number: int, reader: Reader) -> bool:
-        """Remove a reader without a message from `_ready`, unless it needs `wait_for_message`."""
+        """Remove a reader that gave no message from `_ready`, and return whether it was removed.
+
+        It stays if `wait_for_message` must first yield to other tasks, or resume the reader.
+        """
         if (feed := reader.feed) is not None:
             if not feed.stream._report_readable_to(self._ready, number, self.changed):
                 return False  # The task's time slice is used up.
@@ -138,7 +152,7 @@ class Merge:
         return delivery, self.last_reader, self.last_reader.cursor
 
     def complete_batch(self, first: Delivery, count_max: int) -> list[Receipt]:
-        """Return the receipts of the last message, and of further ones that have arrived."""
+        """Return the receipts of ``first``, just taken, and of further messages that are here."""
         receipts = [self.receipt(first)]
         if self._is_plain:
             receipts += self._take_more(self.readers[0], count_max - 1)
@@ -147,7 +161,7 @@ class Merge:
         return receipts
 
     def _take_more(self, reader: Reader, count_max: int) -> Iterator[Receipt]:
-        """Do the work of `take` for the only partition, without Python code for each message."""
+        """Take a single partition's buffered messages in bulk, with no Python code per message."""
         cursor = reader.cursor
         offset = cursor.next_offset
         positions = map(_pack, itertools.count(offset + 1), repeat(cursor.epoch))
@@ -155,7 +169,7 @@ class Merge:
         return zip(map(_new_tuple, repeat(Delivery), fields), repeat(reader), repeat(cursor))
 
     def acknowledge(self, receipts: Iterable[Receipt]) -> None:
-        """Acknowledge messages, in any order."""
+        """Advance the cursors past these messages, in any order, and notify the brokers."""
         readers = set()
         for delivery, reader, cursor in receipts:
             cursor.acknowledge(delivery.offset)
@@ -176,9 +190,10 @@ class Merge:
             reader.report_progress(has_unread=number in ready or len(ready) > 1)
 
     async def wait_for_message(self, until: Callable[[], bool] = bool) -> Delivery | None:
-        """Return the next message, or `None` at the end. Several tasks get theirs in turn.
+        """Return the next message, or `None` once closed. Concurrent callers take turns.
 
-        The call also returns `None` if ``until`` returns true after a gap.
+        The call also returns `None` if ``until`` returns true after a reader has resumed. The
+        blocking subscriber uses that to report a gap before the next message arrives.
         """
         turns = self.turns
         while turns.is_taken:
@@ -204,11 +219,11 @@ class Merge:
 
     @property
     def is_idle(self) -> bool:
-        """Whether `take` can return nothing, and nothing needs to be done, until `changed`."""
+        """Whether no message, error or ended stream is pending, so one can wait for `changed`."""
         return not (self._ready or self._ended or self._is_halted)
 
     async def _resume(self, numbers: Iterable[int]) -> None:
-        """Switch readers to their new streams, and act on what those report."""
+        """Switch readers to their new streams, and raise if those report missed messages."""
         await self._resume_each(numbers)
         if self._source.dropped:  # One error is enough for all partitions.
             await self._resume_each(list(self._ready))
@@ -287,7 +302,7 @@ class Merge:
             )
 
     async def begin(self, partition: object) -> None:
-        """Wait until one partition is subscribed, and each other one is too or has failed once."""
+        """Create the readers, and wait until one has a stream and the others have had one try."""
         self._is_whole = partition is None
         if self._is_whole:
             await self._add_all_readers()
@@ -303,12 +318,16 @@ class Merge:
         if self._error is not None:
             raise self._error
         self._source.is_established = True
-        # A program that reads only a few messages in each run must not favour one partition.
+        # The first partition is random. Otherwise a program that reads only a few messages in each
+        # run would never come to the others.
         self._ready.rotate(_random.randrange(len(self._ready)))
         await self._resume(list(self._ready))
 
     async def _add_all_readers(self) -> None:
-        """Wait for partition 0's first message, or for a gateway's answer if that is delayed."""
+        """Learn the number of partitions, and add a reader for each.
+
+        Partition 0's stream reports that number. If it is slow to, `_query` asks the server.
+        """
         self._add_readers(1)
         with self._loop.running(self._query):
             while not self._source.partitions:
@@ -375,7 +394,8 @@ async def open_merge(
 ) -> AsyncIterator[Merge]:
     """Subscribe during the block: to one partition, or to all if that is `None` or ``"all"``."""
     start = await _positions.prepare(source, partition, position)
-    # The merge uses the loop's background tasks: a nursery would put the block's errors in a group.
+    # Streams are opened by the loop's background tasks, because a nursery here would wrap the
+    # errors of the program's `async with` block in an `ExceptionGroup`.
     async with base.running().serving(None) as loop:
         with closing(Merge(source, start, on_gap, loop)) as merge:
             await merge.begin(None if partition == "all" else partition)
@@ -385,7 +405,10 @@ async def open_merge(
 
 @contextmanager
 def _holding_drain(merge: Merge, server: Server) -> Iterator[None]:
-    """Let the subscriber make calls during its node's drain, which waits for its streams anyway."""
+    """Register a subscription with its node, so that its task may still make calls in a drain.
+
+    That does not prolong the drain, which waits for the subscription's streams anyway.
+    """
     node = node_of(server)
     tests = (
         set() if node is None or node._is_draining else node._shutdown.readers.broker_subscriptions

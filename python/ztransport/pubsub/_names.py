@@ -17,7 +17,9 @@ _NAME_BYTES_MAX: Final = 255
 """The maximum length of ``NODE_ID#NAME``, which is the longest that a broker can declare."""
 
 _CLOSING_SECONDS: Final = 1.0
-"""How long `subscribe` waits for another reader of its name, which may just have been cancelled."""
+"""How long `subscribe` waits for an earlier call with the same name to end before it raises. That
+call may just have been cancelled.
+"""
 
 
 class _Claim(NamedTuple):
@@ -37,7 +39,7 @@ _claims: Final[dict[tuple[object, bytes, str], dict[int, _Claim]]] = {}
 
 
 def choose_name(name: object, *, durable: bool) -> str:
-    """Return the name that follows the node id, which is empty for the node's own."""
+    """Return the NAME in ``NODE_ID#NAME``: empty by default, and random unless ``durable``."""
     if not isinstance(name, str | None):
         raise zt.ConfigurationError(f"name must be a str, not {type(name).__name__}")
     if name and not durable:
@@ -51,10 +53,11 @@ def choose_name(name: object, *, durable: bool) -> str:
 async def claim(
     server: Server, topic: str, name: str, partition: object
 ) -> AsyncIterator[dict[str, bytes]]:
-    """Be the only reader of a name during the block, and yield the metadata that identifies it.
+    """Reserve a subscriber's name during the block, and yield the metadata that identifies it.
 
-    Two peers may lead to different brokers. So the metadata lists the name's calls at other peers,
-    and a broker that has one of those refuses this one.
+    A second `subscribe` call with this name through the same server is refused here. Only a broker
+    can tell whether two different servers lead to it. So the metadata lists the name's open calls
+    through other servers, and a broker that serves one of those refuses this call.
     """
     identity = {wire.SUBSCRIBER_KEY: _full_name(server, name)} if name else {}
     key = token_of(server) or server, encoded(topic), name

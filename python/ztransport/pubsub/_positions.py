@@ -1,4 +1,8 @@
-"""The format of `Delivery.position`: one partition's position, or `MARK` and that of each."""
+"""The format of `Delivery.position`.
+
+One partition's position is an offset and an epoch. A whole topic's position is `MARK`, followed by
+the position of each partition.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +19,13 @@ UNKNOWN: Final = b"\xff" * POSITION.size
 """The position of a partition whose broker has not been reached yet."""
 
 ADDED: Final = bytes(POSITION.size)
-"""The position of a partition that a stored position lacks. It is in no broker's epoch, so the
-partition is read from its oldest message, and a gap is reported.
+"""The position of a partition that was added after a position was stored, or after subscribing. It
+matches no broker's epoch, so the partition is read from its oldest message, and a gap is reported.
 """
 
 
 def is_plain(position: bytes) -> bool:
-    """Whether a position has no `MARK`."""
+    """Whether a position is empty or of a single partition, and so does not begin with `MARK`."""
     return len(position) % POSITION.size == 0
 
 
@@ -52,12 +56,14 @@ async def prepare(source: Source, partition: object, position: object) -> bytes:
         is_single or position[: len(position) % POSITION.size] == MARK
     ):
         raise zt.ConfigurationError("position must be a Delivery.position, or None")
-    # A stored position that lacks a partition is of a subscription that still waits for it.
+    # An `UNKNOWN` part means that the run which stored the position never reached that partition.
+    # This run inherits that wait, so it starts late and may have to report a gap.
     source.is_continued = b"" in split(position)
     source.has_waited = source.is_continued or not source.is_up
     if not (is_all and is_single):
         return position
-    # A single position may belong to any partition, and could make partition 0 skip messages.
+    # With `partition="all"`, a single partition's position is accepted only if the topic has just
+    # one. It could otherwise be another partition's, and make partition 0 skip messages.
     await source.query_partitions()
     if source.partitions != 1:
         raise zt.ConfigurationError(

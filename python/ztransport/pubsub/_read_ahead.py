@@ -30,17 +30,21 @@ from ztransport.sync._loop import BackgroundLoop, expired, time_left, wait_slice
 from ztransport.sync._proxy import SharedExitStack
 
 _AHEAD_MIN: Final = 2
-"""The minimum read-ahead. Only a second read shows that the first has emptied its stream."""
+"""The fewest messages that one fetch asks for. Only the read of a second message shows that the
+first has emptied its stream, which lets `_watch` start.
+"""
 
 _AHEAD_MAX: Final = 1_000
 
 _AHEAD_SECONDS: Final = 0.02
-"""The time for which the messages of one visit should last. A partition whose messages arrive
-meanwhile must wait that long for its turn.
+"""The read-ahead is sized to keep the program busy for this long. More would delay the messages
+that arrive meanwhile in other partitions.
 """
 
 _FLUSH_SECONDS: Final = 0.02
-"""How long acknowledgements wait for the next visit, before the loop collects them by itself."""
+"""How long a thread's acknowledgements may wait for its next fetch, before a timer in the
+background loop sends them.
+"""
 
 _ALIVE_SECONDS: Final = 1.0
 """How often a waiting thread checks that the loop has not died."""
@@ -63,12 +67,14 @@ class ReadAhead:
         self._stack = SharedExitStack()
         self.unread: deque[Receipt] = deque()
         self._gaps: deque[int | zt.Rejected | None] = deque()
-        """The arguments for ``on_gap``, and the errors for losses. They precede `unread`."""
+        """The gaps to report before any message in `unread`: each is an argument for ``on_gap``, or
+        an error to raise.
+        """
         self._processed: deque[Receipt] = deque()
         self._ahead, self._fetched_at, self._flush_at = 1, -math.inf, -math.inf
         self._watcher: asyncio.Task[None] | None = None
         self._wanted = 0
-        """The most messages that a thread takes, while it waits for `_watcher`."""
+        """How many messages a thread wants while it waits for `_watcher`; 0 if none waits."""
         self._wakeups: Queue[None] = loop.concurrency.new_queue()
 
     @property
@@ -77,11 +83,12 @@ class ReadAhead:
         return self._merge.is_closed
 
     async def open(self, opening: Callable[..., AbstractAsyncContextManager[Merge]]) -> None:
-        """Subscribe until `close`."""
+        """Open the subscription in the background loop, where it lasts until `close`."""
         on_gap = None if self._on_gap is None else self._gaps.append
         self._merge = await self._stack.enter_async_context(opening(on_gap=on_gap))
         self._stack.callback(self._flush)
-        # At the interpreter's exit, the node's drain would wait for a daemon thread's subscription.
+        # The loop closes its `open_things` at the interpreter's exit. A daemon thread's
+        # subscription would otherwise stay open, and hold up the node's drain.
         self._loop.open_things.add(self._stack)
         self._stack.callback(self._loop.open_things.discard, self._stack)
 
@@ -90,7 +97,7 @@ class ReadAhead:
         await self._stack.aclose()
 
     def fill(self, count_max: int) -> bool:
-        """Report the gaps, and wait until a message is `unread`. Return `False` at the end."""
+        """Report pending gaps, and wait until `unread` has a message. Return `False` if closed."""
         while True:
             if self._gaps:
                 self.report_gaps()
@@ -148,9 +155,9 @@ class ReadAhead:
                 self._watcher = asyncio.create_task(self._watch())
 
     async def _watch(self) -> None:
-        """Deliver messages to a thread that keeps up with them, which saves it a visit for each.
+        """Hand new messages to a thread that is waiting for them, so that it need not fetch each.
 
-        The task ends as soon as the thread is busy. The next visit handles gaps and errors.
+        The task ends once a message finds the thread busy. Gaps and errors are left to `_fetch`.
         """
         merge = self._merge
         try:
@@ -180,7 +187,7 @@ class ReadAhead:
         return bool(self._gaps)
 
     def acknowledge(self, receipts: Iterable[Receipt]) -> None:
-        """Have the loop acknowledge messages soon."""
+        """Queue acknowledgements for the background loop, which applies them in batches."""
         self._processed += receipts
         if (now := monotonic()) >= self._flush_at:
             self._loop.soon_if_running(self._flush_later)

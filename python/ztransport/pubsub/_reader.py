@@ -23,7 +23,7 @@ _logger = logging.getLogger("ztransport.pubsub")
 
 
 class Feed:
-    """One ``subscribe`` stream, whose first message has been read."""
+    """One ``subscribe`` stream, whose first message gave its starting offset and epoch."""
 
     def __init__(self, stream: zt.Stream, first: bytes) -> None:
         self.stream = stream
@@ -31,11 +31,15 @@ class Feed:
         self.offset: int = self.start
         """The offset of the stream's next message."""
         self.offset_at_end = math.inf
-        """What `offset` was when the stream ended. Any later message was still unread then."""
+        """The value of `offset` when the stream was found to have ended. If `offset` grows beyond
+        it, the subscriber still had a backlog at that moment.
+        """
         self.is_finished = False
         """Whether the client has finished its side of the stream, which unsubscribes."""
         self.may_skip = self.start > 0
-        """Whether others may have consumed earlier messages since `subscribe` was called."""
+        """Whether the stream may start after messages that other subscribers have consumed since
+        `subscribe` was called. A reader that has connected late then reports a gap.
+        """
         self.dropped = 0
         """The number of the subscriber's messages that the broker reports as dropped."""
 
@@ -44,11 +48,11 @@ class Feed:
         return self.stream._is_closed or self.stream.is_peer_finished
 
     def may_have_missed(self, end: Exception) -> bool:
-        """Whether the broker of an exhausted stream may have had further messages.
+        """Whether the broker may have had unsent messages when this stream ended with ``end``.
 
-        A stopping broker finishes a stream only if it has sent everything. A stopping gateway
-        cannot tell, so a subscriber that had caught up trusts that. An error in every case would
-        end subscribers in a rolling restart that loses nothing.
+        A stopping broker finishes a stream cleanly only if it has sent everything. A stopping
+        gateway cannot know that, so the answer is no if the subscriber had no backlog. Otherwise
+        every rolling restart would raise errors in subscribers that have lost nothing.
         """
         if not isinstance(end, zt.Error):
             return False
@@ -65,9 +69,11 @@ class Feed:
 
 
 class Reader:
-    """Reads one partition: read `feed`, call `resume` if it `must_resume`, and `reopen` it.
+    """Reads one partition through a succession of streams, each of which is a `Feed`.
 
-    Another task may call `reopen`, because that consumes no message and calls no user code.
+    `Merge` takes messages from `feed`, calls `reopen` when a stream ends, and calls `resume` when
+    the reader `must_resume`. A background task may call `reopen`, because that consumes no message
+    and calls no user code.
 
     A reader without a position cannot count what it has missed. If it reaches its broker *late*,
     others may have consumed messages that were queued after `subscribe` was called. It then asks
@@ -85,9 +91,13 @@ class Reader:
         """The cursor's epoch is empty while the position is unknown."""
         self.feed: Feed | None = None
         self._successors: deque[Feed] = deque()
-        """The streams that follow a gap. Each is read once those before it are exhausted."""
+        """The newer streams that wait for `resume`, usually because a gap must be reported first.
+        Each is read once those before it are exhausted.
+        """
         self._broken_epoch: bytes | None = None
-        """The epoch of the last stream, if its broker may have had further messages."""
+        """The epoch of the last stream, if it may have ended before the broker had sent everything.
+        If the next stream has another epoch, those messages are lost.
+        """
         self._retry_at = -math.inf
         self._reported = -1
         """The committed offset at the last call of `report_progress`."""
@@ -96,7 +106,7 @@ class Reader:
 
     @property
     def must_resume(self) -> bool:
-        """Whether `feed` is exhausted, and its successor is open."""
+        """Whether the current stream is exhausted, and `resume` must switch to the next one."""
         return self.feed is None and bool(self._successors)
 
     @property
@@ -105,7 +115,7 @@ class Reader:
         return self._successors[-1] if self._successors else self.feed
 
     def note_end(self) -> bool:
-        """Record that the newest stream may have ended, and return whether a new one is needed."""
+        """Return whether the reader needs a new stream, and note how far an ended one was read."""
         if (feed := self.newest) is None:
             return not self._has_unsubscribed
         if not feed.has_ended() or feed.is_finished:
@@ -114,7 +124,7 @@ class Reader:
         return True
 
     def take_more(self, count_max: int) -> list[bytes]:
-        """Return the messages that have arrived after the one that `Merge.take` has returned."""
+        """Consume up to ``count_max`` buffered payloads at once, directly after a `Merge.take`."""
         payloads: list[bytes] = []
         if (feed := self.feed) is not None:
             with suppress(StopAsyncIteration, zt.Error):  # `Merge.take` meets the same end.
@@ -127,11 +137,15 @@ class Reader:
         if (feed := self.feed) is not None:
             if feed.offset < self.cursor.committed:
                 self._skip_duplicates(feed)
-            # Add one: the stream's first message holds the start, and is no message of the topic.
+            # The count is one higher than the offsets, because the stream's first message is a
+            # header.
             feed.stream._acknowledge_lazily(1 + self.cursor.committed - feed.start)
 
     def _skip_duplicates(self, feed: Feed) -> None:
-        """Take what a new stream has redelivered, since it can acknowledge only what was taken."""
+        """Discard redelivered messages that are already committed.
+
+        A stream can acknowledge only the messages that were read from it.
+        """
         with suppress(StopAsyncIteration, zt.Error):  # `Merge.take` meets the same end.
             while feed.offset < self.cursor.committed and feed.stream._next_held() is not None:
                 feed.offset += 1
@@ -162,10 +176,10 @@ class Reader:
         self.feed = None
 
     async def reopen(self, on_failure: Callable[[], object]) -> None:
-        """Open the next stream. ``on_failure`` is called if that is delayed.
+        """Open the next stream, retrying as needed. ``on_failure`` is called if it is not prompt.
 
-        This does not wait until the old stream is read. Its messages may take long to process,
-        while the committed offset expires, and a new broker waits only a minute for subscribers.
+        This does not wait until the old stream's messages are processed. The committed offset could
+        expire in that time, and a restarted broker waits only a minute for subscribers.
         """
 
         def failed() -> None:
@@ -175,7 +189,8 @@ class Reader:
         self._warn_if_cut_off()
         if (pause := self._retry_at - now()) > 0:
             await self._source.server._closes_within(pause)
-        # A disconnected peer does not fail the attempt, but holds it until it has redialled.
+        # The start counts as late if the peer is disconnected now. `failed` would not notice,
+        # because the attempt then waits for the redial instead of failing.
         self._is_late |= self._source.is_late or not self._source.is_up
         stream, first = await self._source.open_patiently(self._metadata, failed)
         self._retry_at = now() + self._source.jittered_pause()
@@ -192,7 +207,8 @@ class Reader:
 
     def _metadata(self) -> dict[str, bytes]:
         words = [wire.RAISES] * (self._on_gap is None) + [wire.RESUMES] * self._has_begun
-        # The position is the committed offset, as the broker treats all before it as acknowledged.
+        # The stream starts at the committed offset, not at the next unread one, because the broker
+        # treats every message before the position as acknowledged.
         epoch = self.cursor.epoch
         metadata = {
             "partition": self._partition,
@@ -223,7 +239,7 @@ class Reader:
         return feed
 
     def _adopt(self, feed: Feed) -> None:
-        """Queue a new stream, or switch to it at once if there is nothing to report."""
+        """Switch to a new stream at once, or queue it for `resume` if it has anything to report."""
         if not self.cursor.epoch and feed.dropped:  # `resume` measures the gap from this cursor.
             self.cursor = Cursor(feed.start - feed.dropped, feed.epoch)
         if self._successors and self._successors[-1].epoch == feed.epoch:
@@ -244,7 +260,10 @@ class Reader:
         self._source.abandon(feed.stream)
 
     async def resume(self) -> None:
-        """Switch to the next stream, and report its gap or record it for `Source.raise_losses`."""
+        """Switch to the next stream, and report a gap before it.
+
+        The gap goes to ``on_gap``, or else is recorded for `Source.raise_losses`.
+        """
         feed = self._successors[0]
         if feed.dropped:
             with suppress(zt.Error):  # The broker repeats the gap until this acknowledgement.
@@ -257,7 +276,7 @@ class Reader:
             self.cursor = Cursor(feed.start, feed.epoch)
         self.cursor.skip_to(feed.start)
         self._has_begun = True
-        # `reopen` may have replaced the stream while `on_gap` ran.
+        # The switch is skipped if `reopen` has replaced the stream while `on_gap` ran.
         if self.must_resume and self._successors[0] is feed:
             self._switch_to(self._successors.popleft())
 
@@ -276,21 +295,24 @@ class Reader:
         self.feed, self._broken_epoch = feed, None
 
     def _missed(self, feed: Feed) -> int | None:
-        """Return the number of messages between the position and a stream; `None` if unknown."""
+        """Return how many messages were skipped between the cursor and ``feed``, or `None`.
+
+        `None` means an unknown number: the broker has restarted, or the reader has connected late.
+        """
         if not self.cursor.epoch:
             return None if self._is_late and feed.may_skip else 0
         is_same_epoch = self.cursor.epoch == feed.epoch
         return max(0, feed.offset - self.cursor.next_offset) if is_same_epoch else None
 
     def begin_unsubscribing(self) -> None:
-        """Ask the broker to end the subscription, if there is a stream to it."""
+        """Finish our side of the open stream, if any, which asks the broker to unsubscribe."""
         if (feed := self.newest) is not None and not feed.has_ended():
             with suppress(*INTERRUPTED):
                 feed.stream.finish()
                 feed.is_finished = True
 
     async def try_unsubscribing(self) -> bool:
-        """Return whether the broker has ended the subscription. If not, this needs a new stream."""
+        """Unsubscribe, and return whether the broker confirmed. If not, retry on a new stream."""
         self.begin_unsubscribing()
         if (feed := self.newest) is not None and feed.is_finished:
             with suppress(*INTERRUPTED):
@@ -314,7 +336,7 @@ class Reader:
                 self.feed, self._broken_epoch = None, feed.epoch
 
     def close(self) -> None:
-        """End the streams."""
+        """End the reader's streams. A durable subscriber's committed offset stays at the broker."""
         for feed in (self.feed, *self._successors):
             if feed is not None:
                 self._source.abandon(feed.stream)

@@ -22,15 +22,15 @@ class RetryBudget:
         self._credit, self._probe_at, self._calls = 0, -math.inf, 0
 
     def note_call(self) -> None:
-        """Record that another call shares the budget."""
+        """Count another refused publish. Pauses get jitter once several share the budget."""
         self._calls += 1
 
     def note_success(self) -> None:
-        """Record that the partition has accepted a retry."""
+        """Allow two more retries, because the partition has accepted one."""
         self._credit += 2
 
     def jittered(self, pause: float) -> float:
-        """Return a pause after which the calls do not all wake at once."""
+        """Shorten a pause at random, so that the refused publishes do not all retry at once."""
         return pause * random.uniform(0.5, 1) if self._calls > 1 else pause  # noqa: S311
 
     def admits(self, now: float) -> bool:
@@ -48,7 +48,7 @@ _budgets: Final[WeakValueDictionary[object, RetryBudget]] = WeakValueDictionary(
 
 
 def join_budget(server: object, metadata: Mapping[str, bytes]) -> RetryBudget:
-    """Return the budget of the refused calls with this topic, and this key or partition."""
+    """Add a refused publish to the budget for its server, topic, and key or partition."""
     budget = _budgets.setdefault((id(server), *metadata.items()), RetryBudget())
     budget.note_call()
     return budget

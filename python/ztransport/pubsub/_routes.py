@@ -18,7 +18,10 @@ def route(key: bytes | str | None, partition: int | None) -> dict[str, bytes]:
 
 
 def lane_number(metadata: dict[str, bytes]) -> int:
-    """Return the number that selects a lane. The server rejects an invalid partition on any."""
+    """Return the partition or the key's hash, from which a publish's lane is computed.
+
+    An invalid partition may use any lane, because the server rejects it on all of them.
+    """
     if "partition" in metadata:
         return int(metadata["partition"][:9]) if metadata["partition"].isdigit() else 0
     return crc32(metadata["key"]) if "key" in metadata else 0

@@ -32,9 +32,10 @@ INTERRUPTED: Final = (*TEMPORARY, zt.DeadlineExceeded, zt.ProtocolError)
 PAUSE_SECONDS_MIN: Final = 0.02
 
 _PROMPT_SECONDS: Final = 0.4
-"""How long a broker may take to accept a subscription before its start counts as late.
+"""How long a broker may take to accept a subscription before its start counts as late, which can
+make the reader report a gap.
 
-That covers two round trips between continents, which a whole topic needs.
+That covers two round trips between continents, which subscribing to a whole topic needs.
 """
 
 _PROMPT_SECONDS_PER_PARTITION: Final = 0.002
@@ -49,7 +50,7 @@ def now() -> float:
 
 
 def may_be_from_broker(error: zt.Error) -> bool:
-    """Whether a healthy gateway fails a call like this while its broker is down or full."""
+    """Whether an error may be due to a broker, so that the group must not blame the gateway."""
     if isinstance(error, zt.Overloaded):
         return refusals.kind(error) is refusals.Kind.QUEUE_FULL
     return isinstance(error, zt.ConnectionLost | zt.ShuttingDown | zt.DeadlineExceeded)
@@ -70,7 +71,10 @@ def node_of(server: Server) -> Node | None:
 
 
 def token_of(server: Server) -> bytes:
-    """Return the token of a server's node. A peer that has dialled the node has none."""
+    """Return the token by which brokers recognise the process of the local node.
+
+    It is empty for a peer that has dialled the node.
+    """
     return getattr(server, "_node_token", b"")
 
 
@@ -125,10 +129,10 @@ class _Attempt:
         self.unanswered: dict[zt.Peer, zt.Stream] = {}
         """The streams whose first message has not arrived. The next retry waits for them again."""
         self.has_failed = False
-        """Whether `Warnings` counts it as retrying."""
+        """Whether a try has failed, so that `Warnings.end_retrying` is due at the end."""
 
     def remove_others(self, peers: Collection[zt.Peer]) -> list[zt.Stream]:
-        """Remove the unanswered streams at all other peers, and return them."""
+        """Remove and return the unanswered streams at every peer that is not in ``peers``."""
         return [self.unanswered.pop(peer) for peer in list(self.unanswered) if peer not in peers]
 
 
@@ -149,34 +153,44 @@ class Source:
         self.is_established = False
         """Whether `subscribe` has returned its subscriber."""
         self.has_waited = False
-        """Whether the subscription was held up before it could open any partition's stream."""
+        """Whether the subscription was delayed before any stream opened, which makes it late."""
         self.is_continued = False
-        """Whether it continues an earlier subscription, which never reached some partition."""
+        """Whether the subscription resumes from the position of a run that never reached some
+        partition, so that messages may have been missed since before this call.
+        """
         self._began, self._readers = time.monotonic(), 0
         self.partitions = 0
         """The most partitions that a server has reported; 0 until one has."""
         self.dropped = 0
-        """The lost messages for which the subscriber has yet to raise an error."""
+        """The number of dropped messages that the next `raise_losses` must report."""
         self.misrouting: zt.Rejected | None = None
-        """A broker's report of hidden messages, which the subscriber has yet to raise."""
+        """A broker's error about messages that the gateway's routing hides from this subscriber,
+        kept for the next `raise_losses`.
+        """
         self._attempts: dict[bytes, _Attempt] = {}
         """The running attempts, by partition."""
         self._reached: set[bytes] = set()
-        """The partitions that have accepted a stream."""
+        """The partitions that have accepted a stream before. Only these are retried when the server
+        is at capacity.
+        """
         self._crashed: deque[bytes] = deque(maxlen=256)
         """The epochs of the brokers that have ended without delivering everything."""
         self._must_raise_crash = False
         self._name = encoded(topic)
 
     def close(self) -> None:
-        """Record that the `subscribe` call has ended."""
+        """Stop all attempts to open streams, because the `subscribe` call has ended."""
         self._is_closed = True
         self.add_readers(-self._readers)
         for partition in list(self._attempts):
             self.end_attempt(partition, is_subscribed=False)
 
     def abandon(self, stream: zt.Stream) -> None:
-        """End a stream. The broker keeps the committed offset, unless the subscriber needs none."""
+        """Reset a stream, so that the broker keeps the committed offset.
+
+        When a non-durable subscriber closes, the stream is finished first, which deletes the
+        offset.
+        """
         if self._is_closed and not self._is_durable:
             with suppress(zt.Error):
                 stream.finish()
@@ -185,18 +199,18 @@ class Source:
         stream.close()
 
     def add_readers(self, count: int) -> None:
-        """Record that the subscription reads ``count`` more partitions."""
+        """Count more partitions as read through the server, which gives `is_late` more time."""
         self._readers += count
         _readers[self.server] = _readers.get(self.server, 0) + count
 
     @property
     def is_late(self) -> bool:
-        """Whether a partition's first stream would no longer be part of an ordinary start."""
+        """Whether a partition's first stream is so late that it may have missed messages."""
         allowed = _PROMPT_SECONDS + _PROMPT_SECONDS_PER_PARTITION * _readers.get(self.server, 0)
         return self.is_established or self.has_waited or time.monotonic() - self._began > allowed
 
     def has_overlapped(self, age: float) -> bool:
-        """Whether something that is ``age`` seconds old can have happened since the call began."""
+        """Whether an event ``age`` seconds ago may have happened since the subscription began."""
         return age < math.inf if self.is_continued else age <= time.monotonic() - self._began
 
     @property
@@ -223,7 +237,7 @@ class Source:
         self.misrouting = self.misrouting or error
 
     def note_crash(self, epoch: bytes) -> None:
-        """Keep a broker's unclean end for `raise_losses`, once for all its partitions."""
+        """Make `raise_losses` report a broker that ended with unsent messages, once per epoch."""
         if epoch not in self._crashed:
             self._crashed.append(epoch)
             self._must_raise_crash = True
@@ -294,7 +308,11 @@ class Source:
     async def _open_once(
         self, attempt: _Attempt, metadata: Mapping[str, bytes], peer: zt.Peer
     ) -> tuple[zt.Stream, bytes]:
-        """Return a stream and its first message. A slow fallback gateway's stays ``unanswered``."""
+        """Open a stream at ``peer``, or reuse its unanswered one, and read the first message.
+
+        If a gateway other than the preferred one is slow, this raises `DeadlineExceeded`, and keeps
+        the stream in ``attempt.unanswered`` for the next try.
+        """
         if (stream := attempt.unanswered.get(peer)) is None:
             stream = await peer.open_stream("subscribe", self._name, metadata=metadata)
             attempt.unanswered[peer] = stream
@@ -323,7 +341,7 @@ class Source:
                 self.warnings.end_retrying(self.topic, is_subscribed=is_subscribed)
 
     def _peers(self, partition: bytes) -> list[zt.Peer]:
-        """Return the peers to try in turn.
+        """Return the peers at which to try subscribing to a partition, the preferred one first.
 
         Successive subscriptions to a partition prefer the same gateway. Through another, a new one
         could reach the broker before the last acknowledgement of its predecessor.
@@ -337,7 +355,10 @@ class Source:
     async def open_patiently(
         self, metadata: Callable[[], Mapping[str, bytes]], on_failure: Callable[[], object]
     ) -> tuple[zt.Stream, bytes]:
-        """Open a stream, and retry until the server is closed. A delay calls ``on_failure``."""
+        """Open a stream, and retry temporary errors until the local peer or group is closed.
+
+        ``on_failure`` is called once, after the first try has failed.
+        """
         try:
             return await self._open(sent := metadata())
         except zt.Error as error:
@@ -345,7 +366,8 @@ class Source:
                 PAUSE_SECONDS_MIN
             ):
                 raise
-            # A query runs alongside partition 0's attempt, which reports the same outage.
+            # A failed query for the number of partitions is not logged, because partition 0's
+            # attempt runs alongside and logs the same outage.
             if not wire.is_partitions_query(sent):
                 self._note_failure(sent["partition"], error)
         on_failure()
@@ -361,9 +383,9 @@ class Source:
         """Whether a refusal will probably pass, so that the program need not know of it."""
         if not _is_at_capacity(error):
             return isinstance(error, INTERRUPTED)
-        # A partition that was never read has no committed offset, so waiting would lose its
-        # messages in silence. After a failover, the streams fit again once the other gateway has
-        # returned.
+        # A lack of capacity is retried only for a partition that was read before, as after a
+        # failover, when the streams fit again once the other gateway has returned. A partition that
+        # was never read has no committed offset, so waiting would silently lose its messages.
         return metadata["partition"] in self._reached
 
     def _note_failure(self, partition: bytes, error: Exception) -> None:

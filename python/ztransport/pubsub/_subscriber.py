@@ -11,7 +11,7 @@ from ztransport.pubsub._deliveries import Delivery, Outstanding, check_count, un
 from ztransport.pubsub._merge import Merge
 
 _ALL: Final = 2**62
-"""A count that acknowledges all that was taken from a stream."""
+"""A count so high that it acknowledges every message that was read from a stream."""
 
 _SHARED: Final = (
     "a subscriber has one reader at a time: read in one task, or pass hold=True to subscribe, and"
@@ -30,7 +30,9 @@ class Subscriber:
         self._outstanding = Outstanding(hold=hold)
         self._receipts = self._outstanding.receipts
         self._last: Delivery | None = None
-        """An exclusive subscriber's unacknowledged message. `_outstanding` would be slower."""
+        """The one unacknowledged message of a subscriber that must acknowledge before each read. It
+        is kept here because `_outstanding` would be slower.
+        """
 
     def __aiter__(self) -> Self:
         """Iterate over the messages."""
@@ -113,7 +115,8 @@ class Subscriber:
         """
         if self._last is not None:
             if not deliveries or deliveries == (self._last,):
-                # All earlier messages are acknowledged, so this needs no record of single offsets.
+                # This fast path moves the committed offset directly, without `Cursor.acknowledge`,
+                # because all earlier messages are acknowledged already.
                 reader, self._last = self._merge.last_reader, None
                 cursor = reader.cursor
                 cursor.committed = cursor.next_offset
@@ -143,7 +146,7 @@ class Subscriber:
 
 
 class _Batches:
-    """The iterator of `Subscriber.batches`. A generator would end with its first cancelled read."""
+    """The iterator of `Subscriber.batches`. Unlike a generator, it survives a cancelled read."""
 
     def __init__(self, read: Callable[[int], Awaitable[list[Delivery]]], count_max: int) -> None:
         self._read, self._count_max = read, count_max

@@ -8,10 +8,10 @@ from ztransport._ztransport import Engine, Notifier
 
 
 class Turns:
-    """A lock for any event loop, which costs no call while it is free.
+    """A lock for Trio or asyncio, which can be acquired without a function call while it is free.
 
-    To take it, `wait` while it `is_taken`, and then set that. A release wakes only one task, so a
-    message costs the same with any number of idle workers.
+    To acquire it, call `wait` for as long as `is_taken` is true, and then set `is_taken`. A release
+    wakes only one task, so a message costs the same with any number of idle workers.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -20,7 +20,7 @@ class Turns:
         self.is_taken = False
 
     async def wait(self) -> None:
-        """Wait for a release."""
+        """Wait until `release` wakes this task. The caller must then check `is_taken` again."""
         self._waiting.append(released := Notifier(self._engine))
         try:
             await released.wait()

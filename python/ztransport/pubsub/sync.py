@@ -76,7 +76,8 @@ def publish(
         if (reply := threads.attempt(server, subject, payload, metadata, seconds)) is not None:
             return int.from_bytes(reply, "little")
         seconds = None if seconds is None else max(0.0, seconds - (monotonic() - began))
-    # The loop may send the message after an interrupted caller has reused its buffer.
+    # The payload is copied, because the background loop may still send it after an interrupted
+    # caller has reused its buffer.
     payload = snapshot(payload)
     with OwnTimeout(seconds) as seconds:
         return loop.run(
@@ -141,7 +142,8 @@ def subscribe(
         if durable and not ahead.is_closed:
             subscriber._warn_of_unacknowledged(topic)
     finally:
-        # A forked child leaves its parent's block too. An expired `timeout` must not stop this.
+        # The subscription is closed even if an enclosing `timeout` has expired. A forked child that
+        # exits its parent's block has no subscription to close, so its error is ignored.
         with suppress(zt.UsedAfterFork), OwnTimeout(None):
             loop.do_close(ahead.close)
         retire_if_unused(loop)

@@ -7,7 +7,7 @@ from weakref import ref
 
 
 class ThreadToken:
-    """An object that lives as long as its thread."""
+    """An object that only a thread's local storage keeps alive, so that it dies with the thread."""
 
     __slots__ = ("__weakref__", "is_main")
 
@@ -16,7 +16,7 @@ class ThreadToken:
 
 
 class Callers:
-    """Gives each thread a token."""
+    """Identifies threads by weak references to tokens, which also show when a thread has ended."""
 
     def __init__(self) -> None:
         self._local = threading.local()

@@ -27,7 +27,10 @@ def _is_handler(handling: threading.local) -> bool:
 
 
 async def _wait_for_thread(is_handler: bool, wait: Callable[[], Awaitable[Result]]) -> Result:
-    """Wait on behalf of a thread. A handler's wait must end when the member is replaced."""
+    """Run ``wait`` in the loop for a thread, and mark the task if that thread runs a handler.
+
+    A handler's wait must end when a restart replaces this member, or it would hold up the drain.
+    """
     base.FOR_HANDLER.set(is_handler)
     return await wait()
 
@@ -44,7 +47,8 @@ class MemberEvents(Iterating[MemberEvent]):
     ) -> None:
         super().__init__(loop, events.__anext__, events._put_back)
         self._handling = handling
-        # This is recorded now, because a handler may iterate in another thread.
+        # Whether a handler owns the iterator is recorded now, because that handler may iterate in
+        # another thread.
         self._is_of_handler = _is_handler(handling)
 
     def __next__(self) -> MemberEvent:

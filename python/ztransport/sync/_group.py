@@ -155,7 +155,8 @@ class Group(Closable[awaited.Group]):
         payload = payload if type(payload) is bytes else frozen(inner._pool, payload)
         key = key if key is None or type(key) is bytes else key_bytes(key)
         tally = Tally(self._router, subject, payload, metadata, inner._pool.now(), remaining)
-        # The loop sends an idempotent request's duplicate, which is due after half of the timeout.
+        # This thread waits for only half of an idempotent request's timeout. The background loop
+        # then takes over, because a duplicate is due at another replica.
         seconds = remaining / 2 if idempotent and remaining is not None else None
         try:
             inner._engine.wait_within(

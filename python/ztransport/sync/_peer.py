@@ -24,9 +24,9 @@ from ztransport.sync._stream import Pairs, StreamMethods
 
 
 def _at_once(engine: Engine, method: Callable[..., Any], *arguments: object) -> Any:
-    """Call a method of the extension from this thread; `NotImplemented` if the loop must do it.
+    """Call a method of the extension in this thread, or return `NotImplemented` to use the loop.
 
-    It must if tracing has replaced the method with Python code.
+    The loop is needed if tracing has replaced the method with Python code.
     """
     return engine.call(method, *arguments) if type(method) is BuiltinMethodType else NotImplemented
 
@@ -242,7 +242,9 @@ class Peer(Closable[awaited.Peer]):
     __slots__ = ("_route",)
 
     _route: int
-    """It is set only by `Group.peer_for`, so that a forwarded message keeps its key."""
+    """The group and key that chose this peer. Only `Group.peer_for` sets it, so that a forwarded
+    message can go to the key's next peer if this one ends.
+    """
 
     def _exit(self, _error: BaseException | None, /) -> None:
         inner = self._inner

@@ -17,7 +17,7 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 def untraced(method: Method) -> Method:
-    """Return a bound async method without its span, for a blocking call that has its own."""
+    """Return a bound async method without tracing, for a blocking call that has a span already."""
     if (original := getattr(method, "__wrapped__", None)) is None:
         return method
     return cast("Method", functools.partial(original, cast("Any", method).__self__))

@@ -35,11 +35,13 @@ Pairs = Iterable[tuple[str, bytes]]
 Item = TypeVar("Item")
 
 _UPLOAD_WAIT_SECONDS: Final = 0.05
-"""How long the end of an upload waits in its own thread, before the loop watches for a stall."""
+"""How long the thread that ends an upload's block waits for the acknowledgements itself. The
+background loop then takes over, because it can detect a stall.
+"""
 
 
 class _NotWhole(Exception):
-    """A message is not a whole, valid unit of parts."""
+    """A message is not a whole, valid unit of parts, so the background loop must read the unit."""
 
 
 def _split(bytes_max: int, message: bytes, _loop: BackgroundLoop) -> list[bytearray]:
@@ -49,7 +51,7 @@ def _split(bytes_max: int, message: bytes, _loop: BackgroundLoop) -> list[bytear
 
 
 class _Acknowledgements:
-    """A blocking iterator over a stream's growing count. Several threads may share it."""
+    """A blocking iterator over a stream's acknowledged count. Several threads may share it."""
 
     __slots__ = ("_count", "_stream", "_wait")
 
@@ -64,8 +66,8 @@ class _Acknowledgements:
 
     def __next__(self) -> int:
         """Return the next count. An interrupted call consumes none."""
-        # Python switches threads and runs signal handlers only at calls and loops, so none comes
-        # between the last test and the return.
+        # This needs no lock. Python switches threads and runs signal handlers only at calls and
+        # loops, so neither can happen between the last test and the return.
         while (count := self._stream.acknowledged_count) <= self._count:
             try:
                 self._wait(self._count + 1)
@@ -78,7 +80,7 @@ class _Acknowledgements:
 
 
 class StreamMethods(Closable[awaited.Stream]):
-    """All of `Stream` but its ``peer``, whose class opens streams and so imports this module."""
+    """The members of the blocking `Stream`, except ``peer``, which would need a circular import."""
 
     __slots__ = (
         "_engine",
@@ -92,15 +94,18 @@ class StreamMethods(Closable[awaited.Stream]):
 
     def __init__(self, inner: awaited.Stream, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
-        # An exception that is already being handled is no failure of the stream's user.
+        # An exception that was being handled before the stream existed must not make `close` reset
+        # the stream.
         self._outer_error = sys.exception()
         self._thread = threading.get_ident()
-        # The thread or greenlet that has last begun to read, or to wait for all acknowledgements.
+        # This is the thread or greenlet that last began to read, or to wait for all
+        # acknowledgements. If it also ends the block, it may know the upload's outcome already.
         self._reader: int | None = None
         self._messages: Reading[bytes] | None = None
         self._engine = inner.peer._engine
         self._source = Source(inner, self._engine, loop, is_shared=False)
-        # Stays true after an interrupted read in the loop, which may yet put its unit back.
+        # While this is true, `receive_parts` must read in the background loop. It stays true after
+        # an interrupted read there, which may yet put its unit back.
         self._reads_in_loop = False
 
     def __enter__(self) -> Self:
@@ -120,7 +125,7 @@ class StreamMethods(Closable[awaited.Stream]):
             return False
 
     def _do(self, native: Callable[..., None], *arguments: object) -> None:
-        """Call a native method that never waits."""
+        """Call a non-waiting method of the extension, in this thread or else in the loop."""
         if self._engine.call(native, *arguments) is NotImplemented:
             self._loop.do(native, *arguments)
 
@@ -167,7 +172,10 @@ class StreamMethods(Closable[awaited.Stream]):
         return not inner._is_unconfirmed_upload
 
     def _close_directly(self) -> bool:
-        """Close the stream in this thread, unless a span, a group or a sink is involved."""
+        """Close the stream in this thread, and return whether that was possible.
+
+        A stream that is traced, belongs to a group or is forwarded needs Python code in the loop.
+        """
         inner = self._inner
         if (
             type(inner) is not awaited.Stream
@@ -215,7 +223,7 @@ class StreamMethods(Closable[awaited.Stream]):
         return self._reading(functools.partial(StreamCore._batch, self._inner, hold))
 
     def _reading(self, take: Callable[[], Item | None]) -> Reading[Item]:
-        """Iterate over the results of ``take``, which bypasses a traced stream's Python methods."""
+        """Iterate over the results of ``take``, and report their end to tracing, which it skips."""
         self._reader = threading.get_ident()
         return Reading(self._source, take, on_failure=self._opened._note_read_failed)
 
@@ -505,7 +513,8 @@ class StreamMethods(Closable[awaited.Stream]):
             parts = take_in_loop(self._loop, receive, lambda _: unit.put_back())
         except BaseException:
             if allocate is not bytearray:
-                # The loop writes to the program's buffers until it has seen the interruption.
+                # An empty call waits for the loop, which writes to the program's buffers until it
+                # has seen the interruption.
                 with suppress(Error):
                     self._loop.call(lambda: None)
             raise

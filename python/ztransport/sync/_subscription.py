@@ -43,7 +43,8 @@ class _ForLoop(Generic[Item]):
     def __next__(self) -> Item:
         """Return the next item. An interrupted call consumes none."""
         if (reading := self._reading) is None:
-            # The thread that reads may not be the one that has made the iterator.
+            # The reader is looked up at the first read, because the thread that reads may not be
+            # the one that has made the iterator.
             reader, reading = self._begin()
             self._drain_token = reader.begin_loop(None)
             self._reading = reading

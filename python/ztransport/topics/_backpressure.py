@@ -27,14 +27,17 @@ SUSPENSION_SECONDS: Final = 600.0
 
 
 class HoldTime(NamedTuple):
-    """A broker's ``subscriber_hold``, and the clock that measures it."""
+    """How long publishers wait for an absent subscriber (``subscriber_hold``), and its clock."""
 
     seconds: float = 0.0
     clock: Callable[[], float] = float
 
 
 class _Return(NamedTuple):
-    """The state of a cursor's timeout at the moment when its subscriber has returned."""
+    """A subscriber's state when it reconnects after publishers have waited for it.
+
+    If it disconnects again before ``caught_up_offset``, its old ``deadline`` still applies.
+    """
 
     offset: int
     caught_up_offset: int
@@ -43,21 +46,21 @@ class _Return(NamedTuple):
 
 
 class Backpressure:
-    """The timeouts of one partition's absent cursors."""
+    """Tracks until when each disconnected subscriber of a partition may hold up its publishers."""
 
     def __init__(self, cursors: Cursors) -> None:
         self._cursors = cursors
         self._time = HoldTime()
         self.declared: Collection[str] = ()
         self.readers: set[str] = set()
-        """The declared names that have read the partition."""
+        """The declared subscribers that have read the partition, whose cursors never expire."""
         self.unseen: set[str] = set()
-        """The declared names that have read no partition of the topic, until they are logged."""
+        """The declared subscribers that have never connected to the topic, until that is logged."""
         self._deadlines: dict[Cursor, float] = {}
         self._waited_for: set[Cursor] = set()
         """The cursors that have caused the refusal of a publisher."""
         self._returns: dict[str | None, _Return] = {}
-        """The connected subscribers whose last absence has made publishers wait."""
+        """By name, the reconnected subscribers whose last absence has made publishers wait."""
         self._suspended_until = -math.inf
 
     def restart(self, time: HoldTime) -> None:
@@ -68,13 +71,13 @@ class Backpressure:
         self._deadlines = dict.fromkeys(self._cursors.absent, time.clock() + time.seconds)
 
     def note_reader(self, name: str | None) -> None:
-        """Record that a name subscribes itself, as opposed to being declared."""
+        """Record that a declared subscriber has really connected, so that it no longer expires."""
         if name is not None and name in self.declared:
             self.unseen.discard(name)
             self.readers.add(name)
 
     def begin(self, name: str | None) -> None:
-        """Begin the timeouts of a name's newly absent cursors."""
+        """Start the expiry timeout of each cursor of ``name`` that has just become absent."""
         for cursor in self._cursors.absent_of(name):
             if cursor not in self._deadlines:
                 self._begin(cursor, self._returns.pop(name, None))
@@ -91,7 +94,7 @@ class Backpressure:
             self._waited_for.add(cursor)
 
     def end(self, cursor: Cursor) -> None:
-        """Forget a cursor that is removed."""
+        """Drop a removed cursor's timeout. If publishers waited for it, keep that for its name."""
         deadline = self._deadlines.pop(cursor, math.inf)
         if cursor in self._waited_for:
             self._waited_for.remove(cursor)
@@ -99,11 +102,15 @@ class Backpressure:
             self._returns[cursor.name] = _Return(cursor.offset, consumed, deadline, now)
 
     def seconds_left(self, cursor: Cursor) -> float:
-        """Return the time until a cursor expires; 0 if it has, or if it is superseded."""
+        """Return for how much longer publishers may have to wait for an absent cursor.
+
+        That is 0 if the cursor has expired, or if another process of its name has read past it.
+        """
         if not self._time.seconds:
             return 0.0
-        # A declared reader's cursor never expires, unless its name is connected. The cursor then
-        # belongs to a second process, which may be gone.
+        # The cursor of a declared subscriber that has read the partition never expires. But if that
+        # name is connected, this cursor belongs to a second process, which may be gone for good, so
+        # the timeout applies.
         if cursor.name in self.readers and not self._cursors.is_connected(cursor.name):
             seconds = math.inf
         else:
@@ -111,14 +118,14 @@ class Backpressure:
         return 0.0 if seconds and cursor in self._cursors.superseded(cursor.name) else seconds
 
     def is_protected(self, cursor: Cursor) -> bool:
-        """Whether no limit may evict a cursor."""
+        """Whether an absent cursor must be kept at a limit, so that publishers wait instead."""
         if cursor in self._cursors.reserved:
             return True
         is_eligible = cursor.name in self.declared or self._time.clock() >= self._suspended_until
         return is_eligible and self.seconds_left(cursor) > 0
 
     def cause(self) -> Cursor | None:
-        """Return a protected cursor that keeps the full queue from freeing its oldest message."""
+        """Return the absent cursor for which a full queue must refuse publishers, if any."""
         for expired in [cursor for cursor in self._waited_for if not self.seconds_left(cursor)]:
             self.give_up(expired)
         return next(filter(self.is_protected, self._cursors.furthest_behind()), None)
@@ -128,7 +135,11 @@ class Backpressure:
         self._waited_for.add(cursor)
 
     def give_up(self, cursor: Cursor) -> None:
-        """Record that a cursor has expired or is evicted, before its subscriber has returned."""
+        """Stop waiting for a cursor that has expired or is evicted.
+
+        If publishers have waited for it, undeclared subscribers lose their protection for
+        `SUSPENSION_SECONDS`.
+        """
         if cursor in self._waited_for and cursor not in self._cursors.superseded(cursor.name):
             ended = min(self._time.clock(), self._deadlines.get(cursor, math.inf))
             self._suspended_until = max(self._suspended_until, ended + SUSPENSION_SECONDS)

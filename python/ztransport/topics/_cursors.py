@@ -25,26 +25,32 @@ from ztransport._broker.wire import ReaderId
 from ztransport.topics._subscription import Cursor
 
 SUPERSEDED_SWEEPS_MAX: Final = 10
-"""The number of consecutive sweeps that a superseded cursor survives."""
+"""For how many sweeps, a minute apart, an absent cursor is kept after another process of its name
+has read past it.
+"""
 
 _OFFSET: Final[Callable[[Cursor], int]] = attrgetter("offset")
 
 
 class Cursors:
-    """The cursors of one partition. ``on_removed`` is called with each absent one that ends."""
+    """The cursors of one partition. ``on_removed`` is called when an absent cursor is removed."""
 
     def __init__(self, begin: int, on_removed: Callable[[Cursor], object] = id) -> None:
         self.connected: set[Cursor] = set()
         self.absent: dict[Cursor, int] = {}
-        """Maps each absent cursor, oldest first, to the sweeps that have found it superseded."""
+        """The cursors of disconnected subscribers, oldest first. Each value counts the consecutive
+        calls of `sweep` that have found the cursor `superseded`.
+        """
         self.reserved: set[Cursor] = set()
         """The cursors that no limit may evict yet, because their gateway has just stopped."""
         self.needed = begin
         """The lowest offset of any connected subscriber, or `consumed` if there is none."""
         self.consumed = begin
-        """The highest value of `needed` so far, where a subscriber starts if it is alone."""
+        """The highest value of `needed` so far. A new subscriber starts here if no other one is
+        connected.
+        """
         self._at_needed = 0
-        """How many connected subscribers are at `needed`. It cannot advance before they do."""
+        """How many connected cursors are at `needed`, which is recomputed only once none is."""
         self._by_offset: list[Cursor] = []
         self._by_name: dict[str | None, list[Cursor]] = {}
         self.on_removed = on_removed
@@ -54,7 +60,7 @@ class Cursors:
         return min(self.needed, self._by_offset[0].offset) if self._by_offset else self.needed
 
     def absent_of(self, name: str | None) -> list[Cursor]:
-        """Return the absent cursors of a name."""
+        """Return the cursors that are kept for the disconnected processes of a subscriber."""
         return [cursor for cursor in self._by_name.get(name, ()) if cursor in self.absent]
 
     def knows(self, name: str | None) -> bool:
@@ -66,12 +72,12 @@ class Cursors:
         return not self.connected.isdisjoint(self._namesakes(name))
 
     def has_successor(self, cursor: Cursor) -> bool:
-        """Whether a cursor's name is also subscribed on another connection."""
+        """Whether a cursor's subscriber has also subscribed on another connection."""
         namesakes = self.connected.intersection(self._namesakes(cursor.name))
         return any(other.connection != cursor.connection for other in namesakes)
 
     def has_other_process(self, name: str | None, reader: ReaderId | None) -> bool:
-        """Whether a name is connected from another process than that of ``reader``."""
+        """Whether the subscriber ``name`` is connected from another process than ``reader``'s."""
         namesakes = self.connected.intersection(self._namesakes(name))
         return any(other.reader and not _is_of_process(other, reader) for other in namesakes)
 
@@ -92,7 +98,10 @@ class Cursors:
     def connect(
         self, name: str | None, position: int | None, connection: object, reader: ReaderId | None
     ) -> Cursor:
-        """Add a subscription. It starts at ``position``, which must be kept, if one is given."""
+        """Add a connected cursor, and retire the subscriber's earlier ones that it continues.
+
+        It starts at ``position`` if one is given, whose message the queue must still have.
+        """
         resumed = self._resumed(name, position, reader)
         start = min(map(_OFFSET, resumed), default=self.needed) if position is None else position
         for other in self._namesakes(name):
@@ -103,7 +112,8 @@ class Cursors:
             elif other in resumed and (is_continued or reader is None or not other.is_interrupted):
                 self.remove(other)
         added = Cursor(start, name, reader=reader, connection=connection)
-        # Resuming the cursor of the reader's own failed attempt does not count as resuming.
+        # A cursor that a failed attempt of this same `subscribe` call has left is no evidence that
+        # nothing was skipped, so the new cursor inherits its `has_resumed`.
         attempts = (other.has_resumed for other in resumed if other.reader == reader)
         added.has_resumed = bool(resumed and reader) and all(attempts)
         if name is not None:
@@ -124,7 +134,7 @@ class Cursors:
         return True
 
     def acknowledge_late(self, cursor: Cursor, offset: int) -> None:
-        """Like `acknowledge`, for a subscription that has ended."""
+        """Move the cursor of a subscription that has ended, for an acknowledgement in flight."""
         if cursor in self.absent:
             self._unlist(cursor)
             cursor.offset = offset
@@ -142,7 +152,10 @@ class Cursors:
             cursor.replaced_at = -1  # The stream was alive, so it may be an idle replica.
 
     def disconnect(self, cursor: Cursor, *, may_return: bool = True) -> None:
-        """End a subscription. Its cursor stays unless it is closed, replaced or has no name."""
+        """End a subscription, and keep its cursor as absent if the subscriber can resume it.
+
+        It cannot if it has unsubscribed, has moved to another stream, or has no name.
+        """
         self.connected.remove(cursor)
         if cursor.is_closed:
             for other in set(self.absent_of(cursor.name)) - self.reserved:
@@ -153,7 +166,8 @@ class Cursors:
         else:
             self._forget(cursor)
         if cursor.is_replaced and self._by_offset and not self.connected:
-            # Only the dead stream had left these messages unacknowledged.
+            # The messages up to the lowest absent cursor count as consumed, because only the dead
+            # stream that was replaced had left them unacknowledged.
             self.consumed = max(self.consumed, self._by_offset[0].offset)
         self._at_needed -= cursor.offset == self.needed
         if not self._at_needed:
@@ -168,7 +182,7 @@ class Cursors:
         }
 
     def remove(self, cursor: Cursor) -> None:
-        """Remove an absent cursor."""
+        """Remove an absent cursor, so that it retains no messages, and call ``on_removed``."""
         del self.absent[cursor]
         self.reserved.discard(cursor)
         self._unlist(cursor)
@@ -176,7 +190,7 @@ class Cursors:
         self.on_removed(cursor)
 
     def furthest_behind(self) -> Iterator[Cursor]:
-        """Return the absent cursors at the oldest message, unless a connected one needs it too."""
+        """Return the absent cursors that alone keep the oldest message from being freed."""
         oldest = self.oldest()
         return takewhile(lambda cursor: cursor.offset == oldest < self.needed, self._by_offset)
 
@@ -187,7 +201,7 @@ class Cursors:
         return {cursor for cursor in identified[:-1] if cursor in self.absent}
 
     def awaited(self) -> dict[str | None, int]:
-        """Return the earliest offset of each absent subscriber, unless it is superseded."""
+        """Return each absent subscriber's lowest offset, ignoring its `superseded` cursors."""
         superseded = self._all_superseded()
         return {
             cursor.name: cursor.offset
@@ -196,7 +210,7 @@ class Cursors:
         }
 
     def sweep(self) -> list[Cursor]:
-        """Age the superseded cursors, and return those that are due to be removed."""
+        """Age the `superseded` cursors by one sweep, and return those that are due for eviction."""
         superseded = self._all_superseded()
         for cursor, sweeps in self.absent.items():
             self.absent[cursor] = sweeps + 1 if cursor in superseded else 0
@@ -209,7 +223,7 @@ class Cursors:
     def _resumed(
         self, name: str | None, position: int | None, reader: ReaderId | None
     ) -> list[Cursor]:
-        """Return the cursors that a new stream resumes."""
+        """Return the earlier cursors of ``name`` from which a new stream continues."""
         namesakes = sorted(self._namesakes(name), key=_OFFSET)
         if own := [other for other in namesakes if _is_of_process(other, reader)]:
             return own[-1:]
@@ -240,7 +254,10 @@ class Cursors:
                 del self._by_name[cursor.name]
 
     def _advance(self) -> None:
-        """Find `needed`. Without a connected subscriber, the unconsumed messages stay."""
+        """Recompute `needed` and `consumed` from the connected cursors.
+
+        Without any, `needed` is `consumed`, so the queue keeps the messages that nobody has read.
+        """
         offsets = [cursor.offset for cursor in self.connected]
         self.needed = min(offsets) if offsets else self.consumed
         self.consumed = max(self.consumed, self.needed)

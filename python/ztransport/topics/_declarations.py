@@ -32,10 +32,10 @@ class Declaration:
         self.unseen = set(names)
         """The names that have never subscribed, until they are logged."""
         self.readers: defaultdict[int, set[str]] = defaultdict(set)
-        """By partition, the names that have read it."""
+        """By partition number, the declared subscribers that have read that partition."""
 
     def reads_only_others(self, name: str, number: int) -> bool:
-        """Whether a name has read other partitions, but not this one."""
+        """Whether a declared subscriber has read other partitions, but not partition ``number``."""
         has_read = any(name in names for names in self.readers.values())
         return has_read and name not in self.readers[number]
 

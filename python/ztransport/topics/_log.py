@@ -17,7 +17,7 @@ _Watcher = Callable[[list[bytes]], object]
 
 
 class Log:
-    """The messages from the offset `begin` up to `end`. The bound in bytes counts payloads."""
+    """A partition's messages, from the offset `begin` up to `end`. `size` counts payload bytes."""
 
     def __init__(self, messages_max: int, bytes_max: int, begin: int, budget: Budget) -> None:
         self._messages_max, self._bytes_max, self._budget = messages_max, bytes_max, budget
@@ -32,7 +32,9 @@ class Log:
         self.history: History | None = None
         self.measure: Callable[[], None] = budget.measure
         self.find_memory: Callable[[int], int] = lambda needed: needed
-        """Tries to free the given bytes, and returns how many this log may add."""
+        """Tries to make the given bytes available in the broker's memory budget, and returns how
+        many bytes this log may add.
+        """
 
     def __len__(self) -> int:
         return self.end - self.begin
@@ -49,11 +51,11 @@ class Log:
 
     @property
     def cost_with_history(self) -> int:
-        """Like `cost`, but including the consumed messages that are kept."""
+        """The bytes that the queued messages and the `history` of consumed ones take together."""
         return self.cost + (0 if self.history is None else self.history.cost)
 
     def storage(self) -> Iterator[MutableSequence[bytes]]:
-        """Yield the containers that hold messages."""
+        """Yield the containers that hold messages, so that a compaction can reallocate those."""
         if self._messages:
             yield self._messages
         if self.history:
@@ -131,7 +133,7 @@ class Log:
         return False
 
     def _evict(self) -> bool:
-        """Try to drop old messages of a full log, and return whether to check for space again."""
+        """Try to free space in a full log, and return whether to check again. `Queue` does so."""
         return False
 
     def read(self, offset: int, count_max: int) -> list[bytes]:
@@ -167,7 +169,7 @@ class Log:
         self.history = History(self._budget) if is_kept else None
 
     def _restore(self, offset: int) -> None:
-        """Queue the history from ``offset`` on again."""
+        """Move the consumed messages from ``offset`` on back from the history into the queue."""
         if self.history and offset < self.begin:
             restored = self.history.take_newest(self.begin - offset)
             self._messages[: self.begin - self._first] = restored

@@ -19,10 +19,14 @@ class _Loss:
     """The first offset that the subscriber lacks."""
 
     is_known: bool
-    """Whether an error has reported a gap, and the subscriber has read nothing since."""
+    """Whether the subscriber has raised an error for an earlier gap, and has read nothing since.
+    This loss then raises no second error.
+    """
 
     jumps: int = 0
-    """The offsets that were skipped since, because the topic was removed and created again."""
+    """How far the offsets have jumped since the eviction, because the topic was removed and created
+    again. Those offsets had no messages, so they do not count as dropped.
+    """
 
 
 class Losses:
@@ -40,17 +44,22 @@ class Losses:
             self.forget(*next(iter(self._order)))
 
     def shift(self, partition: str, offsets: int) -> None:
-        """Subtract a partition's end when it is removed, and add its begin when it is created."""
+        """Add to the `_Loss.jumps` of a partition's evicted subscribers.
+
+        The caller passes minus the end of a queue that it removes, and the begin of one that it
+        creates. The sum is the number of offsets that were skipped in between.
+        """
         for loss in self._by_partition.get(partition, {}).values():
             loss.jumps += offsets
 
     def count(
         self, partition: str, name: str | None, start: int, position: int | None, *, raises: bool
     ) -> int:
-        """Return the number of dropped messages that a stream from ``start`` must report.
+        """Return how many dropped messages to report to a subscriber that resumes at ``start``.
 
-        A subscriber that ``raises`` for a gap gets a new cursor, and may lose that too before its
-        supervisor restarts it. That still counts as the same gap, or it would never run again.
+        A subscriber that ``raises`` for a gap gets a new cursor, which may be evicted too before
+        its supervisor restarts it. That counts as the same gap, or the program would never run
+        again.
         """
         loss = self._by_partition.get(partition, {}).get(name)
         if loss is None or (raises and loss.is_known):
@@ -58,7 +67,7 @@ class Losses:
         return max(0, start - loss.jumps - max(loss.offset, position or 0))
 
     def forget(self, partition: str, name: str | None) -> None:
-        """Forget a name's loss, if it has one."""
+        """Forget a subscriber's eviction from a partition, so that no later stream reports it."""
         if (partition, name) in self._order:
             del self._order[partition, name], self._by_partition[partition][name]
             if not self._by_partition[partition]:

@@ -13,7 +13,9 @@ from ztransport.topics._queue import Queue, Shared
 from ztransport.topics._reports import RETAINED_BYTES_MAX
 
 _REVIEW_BYTES_PER_PARTITION: Final = 8 << 10
-"""Spaces out the reviews of a broker with many partitions, since each review visits them all."""
+"""The traffic for each partition that must pass between two calls of `Pressure.review`. A review
+visits every partition, so a broker with many runs it less often.
+"""
 
 _COMPACTED_BYTES_MAX: Final = 16 << 20
 """Bounds the messages that one compaction copies, because it blocks the event loop."""
@@ -44,7 +46,7 @@ class Pressure:
         return (queue for topic in self._topics.values() for queue in topic)
 
     def find_memory(self, name: bytes, needed: int) -> int:
-        """Return the bytes that a topic may add, after trying to make them ``needed`` or more."""
+        """Try to free memory until a topic may add ``needed`` bytes, and return what it may add."""
         queues = self._topics.get(name, [])
 
         def available() -> int:
@@ -58,7 +60,7 @@ class Pressure:
         return found
 
     def compact(self) -> None:
-        """Measure the process, and return the memory that queues or the program have freed."""
+        """Measure the process, and give freed memory back to the kernel if there is time for it."""
         budget = self._budget
         budget.measure()
         if not self._pauses.allow():
@@ -109,7 +111,7 @@ class Pressure:
             queue.report_full()
 
     def measure(self) -> None:
-        """Adjust the budget to the process's size, and `review` if that is due."""
+        """Adjust the budget to the process's size, and call `review` after enough traffic."""
         self._budget.measure()
         if self._budget.traffic >= self._review_at:
             self.review()

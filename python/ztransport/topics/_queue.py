@@ -55,24 +55,28 @@ class Queue(Log):
         super().__init__(messages_max, bytes_max, begin, budget)
         self.label, self._on_evicted = label, on_evicted
         self._bytes_before: dict[int, int] = {}
-        """Caches the total bytes of the messages before each absent subscriber's offset."""
+        """By an absent subscriber's offset, the bytes of all messages ever queued before it. With
+        this cache, `retained_bytes` need not add them up again.
+        """
         self._timers = Timers()
         self.cursors = Cursors(begin, self._stop_timers)
         self.backpressure = Backpressure(self.cursors)
         self.origin = begin
-        """The offset of the first message since the topic was created."""
+        """The offset at which this queue began. No message before it can count as dropped."""
         self._consumed, self.consumed_at = begin, -math.inf
         """The offset up to which messages are consumed, and the time at which it last advanced."""
         self.unregistered: tuple[str, ...] = ()
-        """The declared subscribers, until the partition's first use gives them their cursors.
+        """The declared subscribers that have no cursor yet, because the partition is unused.
 
         Behind a gateway, a broker serves only some of its partitions. No subscriber would ever
         claim a cursor in the others.
         """
         self._refused_at: int | None = None
-        """The oldest offset that was needed when a message was last refused."""
+        """The value of `Cursors.needed` at the last refusal. The queue is full until it grows."""
         self.fills_memory = False
-        """Whether this was one of the long queues when the broker last ran out of memory."""
+        """Whether this was one of the long queues when the broker last ran out of memory. It then
+        counts as full while memory is short, so that its stalled subscribers are cut off.
+        """
         self.on_full: set[Callable[[], object]] = set()
         """The callbacks for the next refusal of a message. Each is called once."""
         self._released, self.refused = ParkingLot(), ParkingLot()
@@ -98,13 +102,13 @@ class Queue(Log):
         return False
 
     def report_full(self) -> None:
-        """Wake whatever waits for the refusal of a message."""
+        """Announce that a message was refused, which starts the checks for stalled subscribers."""
         self.refused.unpark_all()
         while self.on_full:
             self.on_full.pop()()
 
     def evictable(self) -> Cursor | None:
-        """Return the next cursor to evict, or `None` if that would free no message."""
+        """Return the absent cursor whose eviction frees the oldest message, unless protected."""
         return None if self.backpressure.cause() else next(self.cursors.furthest_behind(), None)
 
     def note_refusal(self, cause: Cursor | None) -> None:
@@ -185,7 +189,8 @@ class Queue(Log):
             return
         for cursor in list(islice(filterfalse(backpressure.is_protected, absent), excess)):
             self.evict(cursor, "subscriptions_max")
-        # Protected cursors are not evicted for new subscribers, so they get a bound of their own.
+        # The loop above spares protected cursors, so their number needs a bound of its own. Beyond
+        # it, the oldest ones of undeclared subscribers are evicted after all.
         undeclared = (cursor for cursor in absent if cursor.name not in backpressure.declared)
         for cursor in list(islice(undeclared, max(0, len(absent) - self._subscriptions_max))):
             self.evict(cursor, "subscriptions_max")

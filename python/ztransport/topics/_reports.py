@@ -55,7 +55,7 @@ class Reports:
         self.evictions[reason if reason in _LIMITS else "other"] += 1
 
     def publishers_wait(self, name: str | None, partition: str, *, is_declared: bool) -> None:
-        """Warn, once a minute for each name, that it causes backpressure."""
+        """Warn that publishers wait for an absent subscriber, once a minute for each subscriber."""
         if self._waits.allows():
             self._waited_for.clear()
         if name not in self._waited_for:

@@ -34,24 +34,31 @@ class Cursor(Subscription):
     connection: object = None
 
     has_resumed: bool = False
-    """Whether its reader began at a committed offset of its name, and so has skipped nothing."""
+    """Whether the subscriber began at its own committed offset, and so has skipped nothing."""
 
     raised_at: int | None = None
-    """The offset at which its reader has raised an error for a gap."""
+    """The offset at which the subscriber has raised an error for a gap. While it still equals
+    `offset`, further dropped messages raise no second error.
+    """
 
     sent_until: int = 0
-    """The offset up to which a stopping broker has sent it messages."""
+    """The offset up to which messages had been sent when the stream ended. A stopping broker counts
+    the later ones as lost.
+    """
 
     is_interrupted: bool = False
-    """Whether the gateway has ended the stream, so that the subscriber is probably alive."""
+    """Whether a stopping gateway has ended the stream, so that the subscriber is probably alive and
+    about to resume.
+    """
 
     replaced_at: float = -1
-    """The offset up to which another subscription has taken over from this one."""
+    """The offset at which a newer stream of the same subscriber has taken over, or -1."""
 
     @property
     def is_replaced(self) -> bool:
-        """Whether the subscriber seems to have moved to another stream.
+        """Whether the subscriber seems to have moved to another stream, so that this one is dead.
 
-        A dead stream goes unnoticed for a while. One that goes on acknowledging is alive after all.
+        A dead stream goes unnoticed for a while. One that acknowledges beyond `replaced_at` is
+        alive after all.
         """
         return self.offset <= self.replaced_at

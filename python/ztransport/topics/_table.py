@@ -44,7 +44,9 @@ class Table:
         """The ``subscriber_grace`` of the broker that serves these topics."""
         self.hold = HoldTime()
         self._evictable: list[tuple[int, bytes]] = []
-        """The sizes and names of the topics that are kept only for absent subscribers, in order."""
+        """The message counts and names of the topics that are kept only for absent subscribers,
+        smallest first, which is the order of eviction.
+        """
         self._evictable_sizes: dict[bytes, int] = {}
         self._forgotten_end = 0
         """The highest end of any removed topic. New topics start here, so no offset is reused."""
@@ -70,7 +72,7 @@ class Table:
         return queue
 
     def release(self, name: bytes) -> None:
-        """End a use of a topic."""
+        """Undo one `acquire`, and remove the topic if nothing else needs it."""
         self.users[name] -= 1
         self._remove_if_unused(name)
 
@@ -94,7 +96,8 @@ class Table:
             self._losses.shift(queue.label, -queue.end)
             self._forgotten_end = max(self._forgotten_end, queue.end)
             self._forgotten_at = max(self._forgotten_at, queue.consumed_at)
-            # This reference cycle would keep the memory until a full garbage collection.
+            # The callback is a method of the queue. That reference cycle would keep the queue's
+            # memory until a full garbage collection.
             queue.cursors.on_removed = id
 
     def _unlist(self, name: bytes) -> None:
@@ -119,7 +122,8 @@ class Table:
         self._unused.discard(name)
 
     def _new_queue(self, name: bytes, number: int) -> Queue:
-        # Offset 0 shows a subscriber that arrives late that it has missed nothing.
+        # A declared topic that has never existed has no offsets to avoid. It starts at 0, which
+        # shows a subscriber that connects late that it has missed nothing.
         begin = 0 if name in self._unused else self._forgotten_end
         on_evicted = partial(self._remove_if_unused, name)
         queue = Queue(self._bounds, begin, _label(name, number), on_evicted, self._shared)
@@ -149,7 +153,7 @@ class Table:
             queue.backpressure.restart(hold)
 
     def keep_history(self, is_kept: bool) -> None:
-        """Begin to keep the messages that all subscribers have consumed, or drop them."""
+        """Drop the consumed messages that are kept, and set whether to keep them from now on."""
         self._keeps_history = is_kept
         for name in list(self.topics):
             self._drop_history(name, keeps_new=is_kept)
@@ -160,9 +164,10 @@ class Table:
         self._remove_if_unused(name)
 
     def _evict_topic(self, limit: str) -> bool:
-        """Remove a topic kept only for absent subscribers; return whether there was one.
+        """Evict the smallest topic that only absent subscribers need; return whether one was.
 
-        Raises `Overloaded` if there are such topics, but each has a protected subscriber.
+        Raises `Overloaded` if there are such topics, but publishers must still wait for a
+        subscriber of each.
         """
         while self._evictable and self._is_needed(used := self._evictable[0][1]):
             self._unlist(used)
@@ -230,7 +235,7 @@ class Table:
 
 
 def _protected(queues: list[Queue]) -> dict[Queue, Cursor]:
-    """Return, for each queue that has one, a protected cursor that forbids evicting the topic."""
+    """Return, by queue, an absent cursor that must be kept and so forbids evicting the topic."""
     return {
         queue: cursor
         for queue in queues

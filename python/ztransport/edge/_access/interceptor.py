@@ -111,7 +111,10 @@ class Access:
         self._add_check("jobs", UnknownJobsWarning())
 
     def _expect_logins(self, logins: Logins, *, is_complete: bool) -> None:
-        """Apply the rules to an edge with these logins. Raises `ConfigurationError`."""
+        """Tell the rules how an edge's clients can log in, and check them against that.
+
+        Raises `ConfigurationError` for a rule whose names are ambiguous with these logins.
+        """
         logins = logins.joined(self._logins)  # Several edges may share the rules.
         self._add_check("origins", partial(origins.check, logins=logins, enforce=self._enforce))
         self._logins, self._table = logins, Table(self._table.rules, logins)
@@ -202,7 +205,8 @@ class Access:
         self._last_seen_logins = logins
         if (joined := logins.joined(self._logins)) != self._logins:
             self._logins, self._table = joined, Table(self._table.rules, joined)
-            # The edge is running, so an ambiguous rule cannot stop its start. It matches nobody.
+            # An ambiguous rule is only logged here, because the edge is already running. Such a
+            # rule matches nobody.
             self._add_check("origins", partial(origins.check, logins=joined, enforce=False))
 
     def _current(self) -> Table:

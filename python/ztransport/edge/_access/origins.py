@@ -23,7 +23,7 @@ _RULES_SHOWN_MAX: Final = 10
 
 
 def narrowed(rules: tuple[Rule, ...], logins: Logins) -> dict[int, frozenset[str]]:
-    """Return, by number, the sources to which each ambiguous rule is restricted.
+    """Return, by rule number, the only login sources that each ambiguous rule may match.
 
     A rule is ambiguous if its names could come from several origins, and it lists none of those. It
     then means the users file, or nobody if it cannot mean that.
@@ -52,7 +52,7 @@ def check(place: object, rules: tuple[Rule, ...], logins: Logins, *, enforce: bo
 
 
 def logins_named_by(rules: tuple[Rule, ...]) -> Logins:
-    """Return the logins that the rules name, and that their edge therefore has."""
+    """Return the sources and issuers that the rules name, as a guess at their edge's logins."""
     issuers = {issuer for rule in rules for issuer in rule.issuers or () if "*" not in issuer}
     sources = {source for rule in rules for source in rule.sources if source != "*"}
     return Logins(frozenset(sources | {"token"} if issuers else sources), frozenset(issuers))

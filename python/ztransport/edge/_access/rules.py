@@ -42,7 +42,7 @@ _FIXED_DOMAIN: Final = re.compile(r"[^*]*|[^:]*\*[^*:]*(\.[^*.:]+){2}|[^*:]+://[
 
 
 class _Omitted(str):
-    """The default of ``sources``. Unlike a written ``*``, it does not choose all origins."""
+    """Marks the default ``*`` of `Rule.sources`. Only a written ``*`` chooses all login sources."""
 
     __slots__ = ()
 

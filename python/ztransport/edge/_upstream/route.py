@@ -247,7 +247,7 @@ def _remedy(error: Error) -> str:
 
 
 def _unary_advice(call: Call, error: Error) -> str:
-    """Return the cause and the remedy if a declared unary method has streamed."""
+    """Return advice if a method listed in ``--unary`` has not sent exactly one reply."""
     if call.method not in ZEEBE_METHODS and error._defect == "reply_count":
         cause, _, _ = error.cause.partition(":")  # The rest is advice for a program.
         return f"{cause}; if the method streams, remove it from the edge's --unary"

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 _ORDINARY_MAX: Final = 1_024
 _NAME_LENGTH_MAX: Final = 128
-"""Limits of the cached header names, which clients choose."""
+"""The longest header name that `_ordinary` caches. Clients choose the names, so it is bounded."""
 
 _FROM_PROXY: Final = ("x-forwarded-host", "x-forwarded-proto", "x-forwarded-port")
 """The headers with the address that the client has dialled. Only a trusted proxy may send them."""

@@ -38,7 +38,7 @@ UNTRACED_REQUEST: Final = unless_replaced(Peer.request)
 
 
 class Publish(Ticket):
-    """A call through a peer. It keeps its rank between attempts, until `release`."""
+    """One `publish` call through a peer. Its retries keep its place in the lane until `release`."""
 
     __slots__ = ("_began", "_failure", "_lanes", "_needs_timer", "_server")
 
@@ -60,7 +60,11 @@ class Publish(Ticket):
             lanes.timeout_max = timeout
 
     def take_over(self, ticket: Ticket, began: float, error: Error) -> None:
-        """Continue a call that was sent with a bare ticket. The next `attempt` handles it."""
+        """Adopt a request that `publish` has sent inline with ``ticket``, and that has failed.
+
+        The call keeps the ticket's place in the lane. The next `attempt` raises ``error``, unless
+        the lane only needs to be reopened.
+        """
         self.lane, self.serial = ticket.lane, ticket.serial
         self.deadline -= self._began - began
         self._began = began
@@ -296,7 +300,7 @@ def can_wait(timeout: object) -> bool:
 
 
 def through_peer(peer: Peer, number: int, timeout: float | None) -> Publish | None:
-    """Return a call on the peer's lanes, or `None` if it must be a plain request."""
+    """Return a publish on one of the peer's lanes, or `None` to send an ordinary request."""
     if Peer.request is not Publish.request:
         return None
     lanes = getattr(peer, "_lanes", None)

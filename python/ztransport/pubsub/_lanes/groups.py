@@ -225,7 +225,7 @@ class GroupPublish(Publish):
         )
 
     async def _wait_for_running(self) -> None:
-        """Wait for the running calls, or stop waiting for them if their path has failed."""
+        """Wait for the lane's calls in flight, or let the lane change gateways if theirs fails."""
         await self._sleep(JITTER_SECONDS)  # Most late replies arrive now, and save the probes.
         lane, replica, pool = self.lane, self.lane.replica, self._server._pool
         if replica is None or not lane.running or self._subject() is not None:

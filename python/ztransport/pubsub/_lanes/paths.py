@@ -21,8 +21,8 @@ JITTER_SECONDS: Final = 0.003
 """A reply is late if it takes twice as long as expected, plus this allowance for scheduling."""
 
 PATIENCE_SECONDS: Final = 1.0
-"""How long a path may take to respond, which allows for a few retransmissions. It is also the
-interval at which paths are compared while no call is waiting.
+"""How long a broker may take to respond through one gateway, which allows for a few
+retransmissions. It is also the interval at which gateways are compared while no call is waiting.
 """
 
 _SLOW_SECONDS: Final = 0.03
@@ -115,10 +115,11 @@ class Paths:
             self.hanging.clear()
 
     def worse(self, replicas: Collection[Replica]) -> Collection[Replica]:
-        """Return the gateways to avoid in favour of a better one.
+        """Return the gateways that the lane should avoid, because a better one is available.
 
-        An ejected gateway may pass probes and fail calls, so it does not beat a slow path. It beats
-        a broken one, because the cause may be its path to another broker.
+        A gateway that the group has ejected may pass probes and still fail calls, so it is no
+        better than a slow one. It is better than one that cannot reach this broker, because the
+        ejection may be due to another broker.
         """
         if not (bad := self.excluded().union(self.avoided)):
             return ()
@@ -128,7 +129,7 @@ class Paths:
         return self._broken.intersection(self.avoided) if good else ()
 
     def newly_worse(self, replicas: Collection[Replica]) -> dict[Replica, str]:
-        """Return the reason for avoiding each of the `worse` gateways, once until it recovers."""
+        """Return the `worse` gateways to log, with reasons: each only once until it recovers."""
         self._reported &= self.hanging.union(self.avoided)
         reasons = {replica: self._reason(replica) for replica in self.worse(replicas)}
         new = {

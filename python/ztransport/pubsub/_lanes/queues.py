@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 serials: Final = itertools.count()
 
 NO_CONNECTION: Final = -1
-"""A value that differs from the id of every connection, and from the `None` of an outage."""
+"""The `Lanes.bypassed_on` of a server that has lanes. It equals no connection's id, nor the `None`
+of a disconnected peer.
+"""
 
 _SERIAL: Final = attrgetter("serial")
 
@@ -33,7 +35,7 @@ _BATCH_MAX: Final = 1_024
 
 
 class Ticket:
-    """One call's rank in its lane, over all its attempts."""
+    """One `publish` call's place in the order of its lane, which it keeps over its retries."""
 
     __slots__ = ("_node", "deadline", "is_held", "lane", "notifier", "number", "serial", "subject")
 
@@ -188,7 +190,9 @@ class Lanes:
 
     def __init__(self, bypassed_on: int | None = NO_CONNECTION) -> None:
         self.bypassed_on = bypassed_on
-        """The id of a connection whose server has no lanes. Its calls are plain requests."""
+        """The id of a connection whose server has no lanes, so that publishes on it are sent as
+        ordinary requests. Otherwise `NO_CONNECTION`.
+        """
         self.partitions = self.brokers = 1
         self.by_broker: defaultdict[int, Lane] = defaultdict(Lane)
         self.timeout_max = 0.0

@@ -22,12 +22,16 @@ if TYPE_CHECKING:
 def attempt(
     peer: Peer, subject: str, payload: Payload, metadata: dict[str, bytes], timeout: float | None
 ) -> bytes | None:
-    """Return the broker's reply, or `None` if nothing was queued and the loop must continue."""
+    """Send a publish from the calling thread, and return the broker's reply.
+
+    `None` means that the broker has not queued the message, and the background loop must send it.
+    """
     began = monotonic()
     try:
         reply: bytes = peer._engine.wait_for(peer._request, subject, payload, timeout, metadata)
     except Error as error:
-        # An attempt with too little time would time out, and leave the outcome unknown.
+        # A retry needs two pauses of time. With less, it would time out, and the caller could not
+        # know whether its message was queued.
         has_time = timeout is None or monotonic() - began + 2 * PAUSE_SECONDS_MIN <= timeout
         kind = refusals.kind(error)
         can_retry = kind is refusals.Kind.LANE_NOT_OPEN or (
@@ -43,7 +47,7 @@ def attempt(
 
 
 def open_subject(peer: object, metadata: dict[str, bytes]) -> str | None:
-    """Return the subject on which a message can be sent at once, if there is one."""
+    """Return the subject on which a thread can publish now, or `None` if only the loop can."""
     if type(peer) is not Peer or Peer.request is not UNTRACED_REQUEST:
         return None
     if (lanes := getattr(peer, "_lanes", None)) is None:
