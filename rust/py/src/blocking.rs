@@ -149,8 +149,9 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         }
     }
 
-    /// Ends the access. The event loop writes the call's output, so that a burst of calls is
-    /// batched, unless this thread will probably block next.
+    /// Ends this thread's use of the engine. The event loop writes the call's output, so that a
+    /// burst of calls shares one write. If this thread will probably block next, it writes that
+    /// itself.
     #[inline]
     pub(crate) fn end(self) -> PyResult<()> {
         self.engine.get().with(self.engine.py(), |core| {
@@ -168,8 +169,8 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         self.engine.get().with(self.engine.py(), |core| {
             core.thread_pacer.note_wait();
             if core.is_flush_due {
-                // The wake-up is withdrawn first, because the write may let the event loop's thread
-                // run, which would find nothing to do.
+                // The request that the event loop flush is withdrawn before the write, because the
+                // write may let the loop's thread run, which would wake up for nothing.
                 if !dispatch::needs_loop(core) {
                     self.application_threads.withdraw_flush();
                 }

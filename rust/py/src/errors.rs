@@ -271,7 +271,8 @@ pub(crate) fn fault(py: Python<'_>, code: FaultCode, retry: Retry, text: &str) -
     with_remedy(py, error(py, name, text, Some(retry)), fault_remedy(code))
 }
 
-/// Sets an exception's `_defect`, by which groups and the edge recognise a gRPC response's defect.
+/// Sets an exception's `_defect`, by which groups and the edge recognise a gRPC response that was
+/// an HTTP gateway error, or had the wrong number of replies.
 pub(crate) fn with_defect(py: Python<'_>, made: PyErr, defect: Option<Defect>) -> PyErr {
     let name = match defect {
         None => return made,

@@ -59,8 +59,8 @@ pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
     fault
 }
 
-/// Like [`to_fault`], but `Error._for_caller` first replaces an error that has escaped from a call
-/// that the handler itself made.
+/// Converts a handler's exception to the fault for its caller. Unlike [`to_fault`], it first lets
+/// `Error._for_caller` hide an error that has escaped from a call that the handler itself made.
 pub(crate) fn to_handler_fault(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Fault> {
     if !is_ours(error)? {
         return Ok(to_fault(error, expose));

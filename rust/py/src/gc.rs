@@ -51,8 +51,8 @@ impl<T: Traverse> Traverse for Vec<T> {
     }
 }
 
-/// The collector must not wait for a lock. An object whose state is locked is in use, so it keeps
-/// what it holds alive in any case.
+/// A locked value is skipped, because the garbage collector must not wait for a lock. That is safe:
+/// such an object is in use, so it keeps what it holds alive in any case.
 impl<T: Traverse> Traverse for TryLock<T> {
     fn traverse(&self, visit: &Visit<'_>) -> Visited {
         self.try_lock()
@@ -60,7 +60,8 @@ impl<T: Traverse> Traverse for TryLock<T> {
     }
 }
 
-/// A `PyResult` in a form that the collector can see, which a `PyErr` is not.
+/// A `PyResult` that holds its exception as an object, because the garbage collector cannot
+/// traverse a `PyErr`.
 pub(crate) enum Outcome {
     Value(Py<PyAny>),
     Error(Py<PyAny>),

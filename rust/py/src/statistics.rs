@@ -67,7 +67,7 @@ pub(crate) struct PeerLoad {
     queue_bytes: usize,
     pending_calls: usize,
     requests_in_flight: u64,
-    /// The maximum over the connections.
+    /// The longest round trip time of any of these connections.
     round_trip_seconds: f64,
 }
 

@@ -185,7 +185,8 @@ fn accepted(
     info: Option<Box<PeerInfo>>,
     is_stand_in: bool,
 ) -> PyResult<()> {
-    // The node may have closed since another thread deferred this event to the event loop.
+    // The event is dropped if the node has closed since another thread deferred the event to the
+    // event loop.
     if name_of(engine, node)?.is_none() {
         return Ok(());
     }

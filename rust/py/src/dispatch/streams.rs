@@ -230,8 +230,8 @@ fn apply(
     }
 }
 
-/// Ends a stream that both sides have finished. That acknowledges all sent messages, unless the
-/// peer has sent LEAVE.
+/// Ends a stream that both sides have finished. All sent messages then count as acknowledged,
+/// unless the peer has sent LEAVE, which says that it has not processed them all.
 fn complete(stream: &Bound<'_, StreamCore>) -> PyResult<()> {
     if let Some(sent) = (stream.get().state).with(|state| (!state.peer_left).then_some(state.sent))
     {

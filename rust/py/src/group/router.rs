@@ -130,7 +130,7 @@ impl Router {
         )
     }
 
-    /// A deferred tally refers back to this router.
+    /// Breaks the reference cycle between this router and the tallies of its deferred requests.
     fn __clear__(&self) {
         self.take_deferred();
     }
@@ -144,8 +144,9 @@ impl Router {
         Ok(!is_empty && !is_true(self.pool.bind(py), intern!(py, "is_closing"))?)
     }
 
-    /// Returns the balancer's choice and its connection, unless an ejected replica may be due for a
-    /// trial. A caller that uses the choice must then [`commit`](Router::commit) it.
+    /// Returns the replica for a call and its connection. Returns `None` if Python must choose, as
+    /// when an ejected replica may be due for a trial call. A caller that uses the choice must then
+    /// [`commit`](Router::commit) it.
     pub(super) fn choose<'py>(
         &self,
         py: Python<'py>,
@@ -182,8 +183,8 @@ impl Router {
         }
     }
 
-    /// Sends a one-way message to a replica, unless it would wait or fail. Python then tries again,
-    /// and reports the error.
+    /// Sends a one-way message to a replica, and returns whether it did. If the send would wait or
+    /// fail, the group's Python code repeats it, and reports any error.
     pub(super) fn try_send(
         &self,
         replica: &Replica<'_>,
@@ -204,7 +205,8 @@ impl Router {
         Ok(is_sent)
     }
 
-    /// Whether a reply must be reported to `verdicts.py`. `replied` there has the same condition.
+    /// Whether a reply can change a replica's health, so that Python must record it.
+    /// `needs_verdict` in `verdicts.py` has the same condition.
     pub(super) fn needs_verdict(
         &self,
         replica: &Replica<'_>,

@@ -11,7 +11,8 @@ use crate::group::choice::CallCounts;
 use crate::peer::handle::PeerHandle;
 
 pub(super) enum State {
-    /// Python must send the message, or decide whether its failure is final.
+    /// The slot has no result, and the engine has no request for it. The group's Python code must
+    /// send the message, or decide whether its failure is final.
     Pending,
     /// The engine has the request, under this token.
     Sent(u64),
@@ -42,13 +43,14 @@ impl Traverse for Slot {
 #[derive(Default)]
 pub(super) struct Slots {
     pub(super) slots: Vec<Slot>,
-    /// The position of the slot that counts for each node, by `PeerHandle::instance`.
+    /// The index of the one slot whose result counts for each node, by `PeerHandle::instance`.
     claims: HashMap<u64, usize>,
     ended: usize,
     pub(super) replies: usize,
-    /// Whether the requests continue without their caller, so that closing must wait for them.
+    /// Whether the requests continue after their caller has returned, so that the group's close
+    /// must wait for them.
     pub(super) outlasts_caller: bool,
-    /// The token that wakes the caller.
+    /// The token that wakes the task or thread that waits for the tally, if one does.
     pub(super) caller: Option<u64>,
 }
 
@@ -69,8 +71,9 @@ impl Slots {
         self.slots.len() - 1
     }
 
-    /// Makes a slot count for the node that its peer is connected to. Returns `false` if another
-    /// slot does. A peer without an instance number counts as a node of its own.
+    /// Makes a slot the one whose result counts for its peer's node. Returns `false` if another
+    /// slot, for another address of that node, already is. A peer without an instance number counts
+    /// as a node of its own.
     pub(super) fn claim(&mut self, position: usize) -> bool {
         let peer = self.slots[position].peer.as_ref();
         let instance = peer.and_then(|peer| peer.get().instance());

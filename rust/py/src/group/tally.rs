@@ -145,7 +145,8 @@ impl Tally {
         let (subject, payload) = (self.subject.to_str(py)?, self.payload.bind(py));
         let mut unsent = Vec::new();
         for position in 0..self.size() {
-            // The trial call of an ejected replica ends its ejection, which Python decides.
+            // A replica that is on trial after an ejection is left to Python, which decides whether
+            // the send ends the ejection.
             if let Some((replica, peer)) = self.claim_connection(py, position)?
                 && !router::is_true(&replica, intern!(py, "is_on_trial"))?
                 && (self.router.get()).try_send(&replica, peer.get(), subject, payload, &encoded)?
@@ -223,7 +224,8 @@ impl Tally {
     /// Set the result of a position of a broadcast, unless it has ended.
     fn put(&self, position: usize, result: Bound<'_, PyAny>) -> PyResult<()> {
         let py = result.py();
-        // A request that waited for a new connection may have reached another node than it claimed.
+        // A reply claims its node again, because a request that waited for a new connection may
+        // have reached another node. No node may count twice towards the quorum.
         let is_reply = result.is_instance_of::<PyBytes>();
         let state = match is_reply && !self.slots.lock().claim(position) {
             true => State::Duplicate,
@@ -351,7 +353,8 @@ impl Tally {
         Ok(Some(encoded))
     }
 
-    /// Returns a position's replica and connection; `None` if it has none, or is a duplicate.
+    /// Returns a slot's replica and its connection. Returns `None` if the replica is not connected,
+    /// or if another slot already calls the same node.
     fn claim_connection<'py>(
         &self,
         py: Python<'py>,

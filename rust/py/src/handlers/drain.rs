@@ -49,8 +49,8 @@ impl Core {
         self.end_handler(message.node(), message.is_one_way());
     }
 
-    /// Counts a request whose handler is cancelled as `unfinished`, if it may be a one-way message,
-    /// as in Zeebe's protocol. Returns whether that must be logged now.
+    /// Counts a Zeebe request whose handler is cancelled as `unfinished`, because in that protocol
+    /// it may be a one-way message. Returns whether the caller must log that now.
     pub(crate) fn count_cancelled(&mut self, message: &Message) -> bool {
         let is_zeebe = message.peer_handle.get().protocol() == Some("zeebe");
         let node = self.node(message.node()).filter(|_| is_zeebe);
@@ -60,8 +60,8 @@ impl Core {
         })
     }
 
-    /// Holds a node's drain because a subscription has received messages, and wakes the drain's
-    /// tasks. They release it once they find no reader at work.
+    /// Keeps a node's drain open because a subscription has received messages, and wakes the tasks
+    /// that wait for the drain. They let it end once no task or thread is reading.
     #[inline]
     pub(crate) fn note_buffered(&mut self, key: NodeKey) {
         if self.engine.is_draining(key) {

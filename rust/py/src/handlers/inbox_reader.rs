@@ -20,10 +20,10 @@ fn whole_seconds() -> i64 {
 pub(crate) struct InboxReader {
     #[pyo3(get)]
     inbox: Py<Inbox>,
-    /// Whether the last read has returned something.
+    /// Whether the last read returned a message, which the caller may still be processing.
     has_item: AtomicBool,
     is_bare: AtomicBool,
-    /// The time of the last bare read, from `whole_seconds`.
+    /// The time of the last read outside a `for` loop, from `whole_seconds`.
     read_at: AtomicI64,
 }
 

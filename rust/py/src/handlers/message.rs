@@ -224,9 +224,9 @@ impl Message {
         self.forward_stamped(py, peer, subject, None)
     }
 
-    /// Forwards the message with the given group and key (see `PeerHandle::route`). The peer's
-    /// stored route may be stale, because other threads may have chosen the same peer for other
-    /// keys.
+    /// Forwards the message to a peer that a group has chosen. `route` holds the group and the key
+    /// (see `PeerHandle::route`). The peer's own copy may be stale, because other threads may have
+    /// chosen the same peer for other keys.
     fn _forward_routed(
         &self,
         peer: &Bound<'_, PeerHandle>,

@@ -44,7 +44,7 @@ const CANCELS_PER_TURN: usize = 64;
 pub(crate) struct Workers {
     pub(crate) scheduler: Scheduler<PendingJob>,
     pub(crate) backlog: Backlog,
-    /// All tasks, by `State::slot`.
+    /// All handler tasks. Each stores its own index here as `State::slot`.
     tasks: Slab<Py<Worker>>,
     /// The task that runs the handler of each request or stream, so that it can be cancelled.
     running: ByConnection<Py<Worker>>,
@@ -454,8 +454,8 @@ pub(crate) fn begin(engine: &Bound<'_, Engine>, pending: PendingJob) -> PyResult
 enum Step {
     /// An idle task was woken. All that remains is to drop the reference to its `Worker`.
     Woken(Py<Worker>),
-    /// A task must be created, in the `contextvars` context that its call expects or else in a copy
-    /// of the node's.
+    /// A handler task must be created. It runs in the `contextvars` context that its first call
+    /// expects, or else in a copy of the node's.
     Spawn(NodeKey, Arc<Context>, Expected),
     Refuse(PendingJob, Fault),
     Wait,

@@ -118,7 +118,8 @@ impl Job {
             Job::Message(message) => {
                 let replied = message.get().fault(py, chosen);
                 let abandoned = abandon(py, message.get());
-                // Unstarted work is not counted here, because the sender or the codec counts it.
+                // A call that is refused as not started does not count as unfinished here, because
+                // its sender or the codec counts it.
                 if chosen.retry != Retry::NotStarted {
                     note_cancelled(py, message.get())?;
                 }

@@ -104,8 +104,8 @@ pub(crate) struct PeerHandle {
     /// The number of `Node.connect` calls that wait for this peer or have returned it, less the
     /// peer's `with` blocks that have exited. Only a thread that may use the engine changes it.
     pub(crate) users: AtomicIsize,
-    /// How a group has last chosen this peer: the group's number above the 32 bits of the key's hash.
-    /// It is 0 if the peer was not chosen by a key.
+    /// The group and key that last selected this peer: the group's number in the high 32 bits, and
+    /// the key's hash in the low ones. It is 0 if the peer was not chosen by a key.
     pub(crate) route: AtomicU64,
 }
 
@@ -117,8 +117,9 @@ impl Drop for PeerHandle {
     }
 }
 
-/// Combines a peer's instance number with its node id, which a certificate may vouch for. The hash
-/// is keyed, so that no node can pass for one with another id (W-100).
+/// Returns an identity for a peer's node: a hash of its instance number and its node id, which a
+/// certificate may vouch for. The hash is keyed, so that no node can choose a number that makes it
+/// pass for a node with another id (W-100).
 fn instance_of(info: &PeerInfo) -> Option<u64> {
     static KEYS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     Some(KEYS.hash_one((&info.node_id, info.instance?)))
@@ -194,7 +195,8 @@ impl PeerHandle {
         }
     }
 
-    /// Adds a user if the peer is connected and has one already, and returns whether it has done so.
+    /// Counts one more `Node.connect` call as a user of the peer, if it is connected and has a user
+    /// already. Returns whether it did.
     pub(crate) fn share(&self) -> bool {
         let is_shared = self.is_up() && self.users.load(Ordering::Relaxed) > 0;
         self.users.fetch_add(is_shared.into(), Ordering::Relaxed);

@@ -41,7 +41,8 @@ pub(crate) struct NodeEntry {
     pub(crate) expose_errors: bool,
     /// The callback to invoke when the node's cluster membership has changes.
     pub(crate) members_changed: Option<Py<PyAny>>,
-    /// The callback that reroutes the stranded messages of each open group, by the group's number.
+    /// By group number, the callback that finds other peers for the group's forwarded messages
+    /// whose peer has ended before they were sent.
     pub(crate) groups: HashMap<u32, Py<PyAny>>,
     /// Tokens of the tasks that wait for the node's graceful shutdown (drain) to end.
     pub(crate) drain_waiters: Vec<u64>,

@@ -52,7 +52,7 @@ pub(crate) struct ApplicationThreads {
     wakeups: Wakeups<AtomicU32, Descriptors>,
     /// The thread that currently polls the engine in place of the event loop ([`Polling`]), or 0.
     poller: AtomicUsize,
-    /// Whether the lock's holder is delivering events, so that it must keep the lock.
+    /// Whether the loop lock's holder is delivering events. `while_released` then keeps the lock.
     is_in_turn: AtomicBool,
     this: Weak<ApplicationThreads>,
     /// Futures whose waiters were resumed by application threads. Only the event loop's thread may
@@ -89,8 +89,8 @@ impl ApplicationThreads {
         self.lock().enter(py)
     }
 
-    /// Runs a turn in the thread that holds the lock. A finalizer that interrupts the turn cannot
-    /// release the lock.
+    /// Runs `turn`, which delivers the engine's events, in the thread that holds the loop lock. The
+    /// lock stays held throughout, even if a finalizer runs code that would release it.
     pub(crate) fn in_turn<T>(&self, turn: impl FnOnce() -> T) -> T {
         self.is_in_turn.store(true, Relaxed);
         let result = turn();
@@ -121,7 +121,8 @@ impl ApplicationThreads {
         self.wakeups.request_flush();
     }
 
-    /// Lets the event loop sleep on if it was woken only for output that the caller flushes.
+    /// Undoes `request_flush`, because the caller writes the output itself. The event loop sleeps
+    /// on unless it was also woken for other work.
     pub(crate) fn withdraw_flush(&self) {
         self.wakeups.withdraw_flush();
     }
@@ -152,8 +153,9 @@ impl Releasable for ApplicationThreads {
         if !self.lock().is_application_thread() || self.is_in_turn.load(Relaxed) {
             return act();
         }
-        // This thread cannot poll meanwhile, so the event loop must deliver what arrives. A nested
-        // call from a signal handler must not see it as the poller, and take that task back early.
+        // A thread that polls the engine hands that back to the event loop while `act` runs. It
+        // also clears `poller`, so that a nested call from a signal handler does not resume polling
+        // early.
         let is_poller = self.poller.load(Relaxed) == this_thread();
         if is_poller {
             self.poller.store(0, Relaxed);
@@ -162,7 +164,8 @@ impl Releasable for ApplicationThreads {
         let forks = forks::count();
         self.lock().release();
         act();
-        // In the child of a fork, the lock may belong to a thread that does not exist.
+        // If `act` has forked, the child does not take the lock again, because its holder may be a
+        // thread that does not exist there.
         if forks != forks::count() {
             return;
         }

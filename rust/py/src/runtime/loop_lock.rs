@@ -28,7 +28,8 @@ pub(crate) struct LoopGuard<'a>(&'a LoopLock);
 
 impl Drop for LoopGuard<'_> {
     fn drop(&mut self) {
-        // The lock is not taken again after a panic or a fork in code that runs `unlocked`.
+        // This thread may no longer hold the lock: code that runs `unlocked` does not take it again
+        // after a panic or a fork.
         if self.0.is_held() {
             self.0.release();
         }
@@ -82,7 +83,7 @@ impl LoopLock {
         LoopGuard(self)
     }
 
-    /// Like [`enter`](LoopLock::enter), for a thread that has a guard and has released the lock.
+    /// Takes the lock again for a thread that has released it but still has its [`LoopGuard`].
     #[inline]
     pub(crate) fn take(&self, py: Python<'_>) {
         (self.0)

@@ -25,7 +25,8 @@ impl StreamCore {
     /// Counts a message against the time for which the task may run without yielding. Returns
     /// `false` if the task must yield to the event loop before sending it.
     pub(crate) fn may_send(&self, payload: &Bound<'_, PyAny>, is_first: bool) -> PyResult<bool> {
-        // An application thread never yields, and must not run a `__len__` under the loop lock.
+        // The payload's size only decides when a task yields. An application thread never yields,
+        // and must not run a Python `__len__` under the loop lock.
         let bytes = match self.engine().is_application_thread() {
             true => 0,
             false => payload.len().unwrap_or_default(),
@@ -68,7 +69,8 @@ impl StreamCore {
                     *count += 1;
                 }
                 if (state.reader).is_some_and(|token| core.waiters.get(token).is_some()) {
-                    // A task that is waiting to read will see the outcome of these messages.
+                    // A task that is waiting to read will see any failure of these messages, so the
+                    // end of the stream's block need not confirm them.
                     state.upload.checked_count = state.sent;
                 }
                 Ok(())
@@ -222,8 +224,8 @@ impl StreamCore {
         self.wake_reader(py)
     }
 
-    /// Adds the stream's number to the set of `_report_end_to`, if the stream has failed or its peer
-    /// has finished.
+    /// If the stream has failed or its peer has finished, adds the number that `_report_end_to` has
+    /// registered to its set.
     pub(crate) fn add_to_end_set(&self, py: Python<'_>) -> PyResult<()> {
         let due = self.state.with(|state| {
             let is_due = state.ended || state.failure.is_some();

@@ -15,7 +15,8 @@ pub(crate) enum Exit {
     Normal,
     /// An exception has ended the application's use of the stream.
     Failed,
-    /// The stream is forwarded, and the next hop has sent LEAVE. Its messages stay unacknowledged.
+    /// The stream is forwarded, and the next hop has closed it without acknowledging all messages
+    /// (LEAVE). Those messages stay unacknowledged here too.
     Forwarded,
 }
 
@@ -61,8 +62,8 @@ impl StreamCore {
         self.report_demand(py)
     }
 
-    /// Sends LEAVE, so that the peer stops waiting for acknowledgements. A handler's stream sends
-    /// none, because the end of the handler decides what is acknowledged.
+    /// Sends LEAVE if acknowledgements are outstanding, so that the peer stops waiting for them. A
+    /// handler's stream sends none, because the end of the handler decides what is acknowledged.
     fn stop_acknowledging(&self, py: Python<'_>) -> PyResult<()> {
         let is_owed = |state: &State| !state.is_served && !state.ledger.is_settled();
         let Some((on, id)) = self
@@ -74,8 +75,8 @@ impl StreamCore {
         if (self.engine()).with(py, |core| core.engine.stream_leave(on, id))? {
             return Ok(());
         }
-        // A gRPC peer can only be sent an acknowledgement or a reset. A reset would cancel a
-        // handler that works on after its reply.
+        // gRPC has no LEAVE, so the messages are acknowledged, unless they are held. A reset in
+        // every case would cancel a handler that works on after its reply.
         if self.state.lock().ledger.is_holding() {
             let fault = Fault::new(FaultCode::Cancelled, Retry::Unknown, UNPROCESSED);
             return self.reset(py, &fault);
@@ -84,8 +85,8 @@ impl StreamCore {
         self.advance(py)
     }
 
-    /// Ends the stream of a handler that has returned. That is its reply, so it acknowledges the
-    /// last message, unless others are unread.
+    /// Ends the stream of a handler that has returned. Returning shows that the handler has
+    /// processed its last message, so that is acknowledged, unless others are unread.
     pub(crate) fn end_handler(&self, py: Python<'_>) -> PyResult<()> {
         self.finish_sending(py)?;
         self.state.with(|state| {

@@ -202,7 +202,8 @@ impl StreamCore {
         let outbound = || Box::new(Outbound::new(first));
         let mut state = self.state.lock();
         state.outbound.get_or_insert_with(outbound);
-        // The opening payload counts as a sent message, but a call that sends no other is no upload.
+        // The opening payload counts as a sent message, but the end of the block must not wait for
+        // its acknowledgement: a call that sends nothing else is no upload.
         state.upload.exempt_count = state.upload.exempt_count.max(has_payload.into());
         Ok(())
     }
@@ -277,8 +278,9 @@ impl StreamCore {
         self.add_to_end_set(py)
     }
 
-    /// Like a wait for `_readable`, but without a task: it ends by appending `number` to the deque
-    /// `ready`, and notifying. Returns `False`, having done nothing, if a read would not wait.
+    /// Registers a one-time notification, so that one task can wait for many streams. When this
+    /// stream becomes readable, `number` is appended to the deque `ready`, and `notifier` is
+    /// notified. Returns `False`, having done nothing, if a read would not wait.
     fn _report_readable_to(
         &self,
         py: Python<'_>,
@@ -316,8 +318,8 @@ impl StreamCore {
         self.state.lock().is_unconfirmed_upload()
     }
 
-    /// The task that has checked the upload's outcome since `finish`; `None` if there is none, or
-    /// it has been collected.
+    /// The first task that has read, or waited for all acknowledgements, since `finish`. It knows
+    /// the upload's outcome. `None` if there is no such task, or it has been collected.
     #[getter]
     fn _checking_task<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
         let state = self.state.lock();
@@ -331,8 +333,8 @@ impl StreamCore {
         state.upload.has_read_result && state.upload.checked_count == state.sent
     }
 
-    /// Lets the stream's block end without waiting for acknowledgements, if the upload's outcome has
-    /// been checked since `finish`. Any thread may call this.
+    /// Lets the stream's block end without waiting for acknowledgements, if the program has read or
+    /// waited for them since `finish`. Any thread may call this.
     fn _exempt_if_checked(&self) {
         let mut state = self.state.lock();
         if state.upload.is_checked_since_finish {
@@ -407,13 +409,14 @@ impl StreamCore {
         may_send.then(|| self.send(payload, true)).transpose()
     }
 
-    /// Like `_send`, for a whole unit of parts, which must not overtake or split other units.
+    /// Sends a message that holds a whole unit of `send_parts`, and returns whether it did. It does
+    /// not while another unit is being sent or waits, which it would split or overtake.
     fn _send_unit(&self, message: &Bound<'_, PyAny>) -> PyResult<bool> {
         let is_next = !self.state.lock().has_part_senders;
         Ok(is_next && self._send(message)? == Some(true))
     }
 
-    /// Records whether a task sends a unit of parts, or waits to.
+    /// Records whether a task is in `send_parts`, so that `_send_unit` does not overtake it.
     fn _note_part_senders(&self, has_any: bool) {
         self.state.lock().has_part_senders = has_any;
     }
@@ -478,7 +481,7 @@ impl StreamCore {
         self.next(py, false)
     }
 
-    /// Like `_next`, but no later read acknowledges the message.
+    /// Takes the next message like `_next`, but only an explicit call acknowledges it.
     fn _next_held(&self, py: Python<'_>) -> PyResult<Option<Py<PyBytes>>> {
         self.next(py, true)
     }
@@ -555,8 +558,8 @@ impl StreamCore {
             .with(py, |core| core.engine.flush_credit_stream(connection, id))
     }
 
-    /// Like `acknowledge`, but the peer is notified in batches, as it is after reads. Of `count`
-    /// messages, it acknowledges only those that were taken.
+    /// Acknowledges the first `count` messages, or all that were read if those are fewer. Unlike
+    /// `acknowledge`, it notifies the peer in batches.
     fn _acknowledge_lazily(&self, py: Python<'_>, count: u64) -> PyResult<()> {
         if self.state.lock().failure.is_some() {
             return Ok(());
@@ -673,7 +676,8 @@ impl StreamCore {
         self.leave(py, Exit::Normal)
     }
 
-    /// Closes a forwarded stream whose next hop has sent LEAVE, and avoids a reset if possible.
+    /// Closes a forwarded stream whose next hop has closed it with messages unacknowledged (LEAVE).
+    /// The sender gets a LEAVE too, instead of a reset, if possible.
     fn _forward_leave(&self, py: Python<'_>) -> PyResult<()> {
         self.leave(py, Exit::Forwarded)
     }

@@ -55,7 +55,7 @@ pub(crate) struct State {
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
     pub(crate) upload: Upload,
-    /// Whether a task sends a unit of parts, or waits to.
+    /// Whether a task is in `send_parts`, so that no other unit of parts may be sent directly.
     pub(crate) has_part_senders: bool,
     pub(crate) reader: Option<u64>,
     pub(crate) readable_report: Option<Box<ReadableReport>>,
@@ -80,11 +80,14 @@ pub(crate) struct State {
 /// What the application knows of the outcome of its messages. `stream::upload` defines the terms.
 #[derive(Default)]
 pub(crate) struct Upload {
-    /// The number of messages that had been sent at the last check.
+    /// The number of messages that had been sent when the application last *checked* their outcome,
+    /// by reading or by waiting for all acknowledgements.
     pub(crate) checked_count: u64,
-    /// Whether a check has come after this side finished, or has read the stream's failure.
+    /// Whether the application has read, or waited for all acknowledgements, since this side
+    /// finished, or has read the stream's failure.
     pub(crate) is_checked_since_finish: bool,
-    /// The task that has made that check. An application thread has none.
+    /// The task that has set `is_checked_since_finish`; `None` if no task has, as when an
+    /// application thread reads.
     pub(crate) checking_task: Option<Py<PyWeakrefReference>>,
     /// Whether the last read has ended with a message, the stream's end or its failure.
     pub(crate) has_read_result: bool,

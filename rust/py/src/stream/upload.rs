@@ -22,8 +22,9 @@ impl State {
             && !(self.is_served || is_given_up || is_failure_seen)
     }
 
-    /// Records a check. Returns whether it is the first one of a finished upload, so that the caller
-    /// must call [`StreamCore::note_checking_task`].
+    /// Records that the application reads, or waits for all acknowledgements. Returns whether that
+    /// is the first time for a finished upload, so that the caller must call
+    /// [`StreamCore::note_checking_task`].
     #[inline]
     pub(crate) fn note_check(&mut self) -> bool {
         self.upload.checked_count = self.sent;
@@ -39,7 +40,7 @@ impl StreamCore {
     pub(crate) fn note_checking_task(&self, py: Python<'_>) {
         let backend = self.engine().backend();
         if backend.as_application_thread().is_none() {
-            // The lookup fails in a callback of the event loop, which has no task.
+            // No task is recorded in a callback of the event loop, where the lookup fails.
             let task = backend.current_task(py);
             let weak = task.and_then(|task| PyWeakrefReference::new(&task)).ok();
             self.state.lock().upload.checking_task = weak.map(Bound::unbind);

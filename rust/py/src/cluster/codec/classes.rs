@@ -13,7 +13,8 @@ use ztransport_gossip::wire::{Address, Description, Properties};
 use crate::cluster::properties_dict;
 use crate::errors;
 
-// Like tuples, the classes need no `__clear__`: every cycle also has a mutable object.
+// Like tuples, these immutable classes need no `__clear__`: every reference cycle through one also
+// has a mutable object, at which the garbage collector breaks it.
 macro_rules! classes {
     ($($name:ident { $($field:ident),* })*) => {
         $(
@@ -93,12 +94,14 @@ pub(super) enum Details {
         address: Py<PyAny>,
         properties: Py<PyAny>,
     },
-    /// The values of a decoded message. They become objects on first use, because that costs more
-    /// than all other fields, and a receiver skips the descriptions that it already has.
+    /// The raw values of a decoded message. They become Python objects only on first use, because
+    /// that costs more than all other fields, and a receiver ignores an `Alive` that it already
+    /// knows.
     Decoded {
         address: Address,
         properties: Box<[u8]>,
-        /// A read-only mapping of strings to bytes, which cannot be part of a cycle.
+        /// Caches `properties` as a read-only mapping. It holds only strings and bytes, so the
+        /// garbage collector need not see it.
         mapping: OnceLock<Py<PyAny>>,
     },
 }
@@ -157,7 +160,8 @@ impl Alive {
         if let Some(mapping) = mapping.get() {
             return Ok(mapping.clone_ref(py));
         }
-        // An allocation can run finalizers, so the mapping is built outside the lock.
+        // The mapping is built before `get_or_init` locks, because an allocation can run
+        // finalizers, which might read this attribute again.
         let pairs = properties_dict(py, &validated(py, encoded)?)?;
         let built = PyMappingProxy::new(py, pairs.as_mapping()).into_py_any(py)?;
         Ok(mapping.get_or_init(|| built).clone_ref(py))

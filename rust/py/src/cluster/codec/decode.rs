@@ -68,7 +68,8 @@ fn members<'py>(
     class: &Bound<'py, PyAny>,
 ) -> PyResult<Bound<'py, PyTuple>> {
     let py = class.py();
-    // A named tuple's own `__new__` is Python code that makes this same call.
+    // The members are built with `tuple.__new__`, because a named tuple's own `__new__` is slower
+    // Python code that makes the same call.
     let new = py.get_type::<PyTuple>().getattr("__new__")?;
     let members = summaries.map(|member| {
         let fields = (

@@ -14,11 +14,12 @@ use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing, SenderKey};
 /// The most cluster keys that a thread keeps. The least recently used one is evicted.
 const CLUSTER_KEYS_MAX: usize = 8;
 
-/// The most sender keys that a thread keeps, of about 650 bytes each. A further one evicts all.
+/// The most sender keys that a thread caches, of about 650 bytes each. At this limit, all are
+/// evicted together.
 const SENDER_KEYS_MAX: usize = 16_384;
 
 thread_local! {
-    /// The most recently used entry is the first.
+    /// This thread's keys by cluster key, with the most recently used entry first.
     static CACHE: RefCell<Vec<Entry>> = const { RefCell::new(Vec::new()) };
 }
 
