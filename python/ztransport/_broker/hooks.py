@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 import ztransport as zt
 from ztransport.serving import _require_trio as require_trio
 
-__all__ = ["add_metrics", "error_of", "limit_drain", "permit_lazy_acknowledgements", "require_trio"]
+__all__ = ["add_metrics", "limit_drain", "permit_lazy_acknowledgements", "require_trio"]
 
 
 def add_metrics(
@@ -28,12 +28,3 @@ def permit_lazy_acknowledgements(stream: zt.Stream, messages: int, size: int) ->
     Bounds of 0 withdraw the permission.
     """
     stream._permit_lazy(messages, size)
-
-
-def error_of(stream: zt.Stream) -> zt.Error | None:
-    """Return the error that has ended a stream, even if messages are still unread."""
-    try:
-        stream._check_open()
-    except zt.Error as error:
-        return error.with_traceback(None)
-    return None

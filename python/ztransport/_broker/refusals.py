@@ -8,9 +8,12 @@ Only `kind` reads a text.
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ztransport import Error, LimitExceeded, NoHandler, Overloaded, ShuttingDown
+
+if TYPE_CHECKING:
+    from ztransport import Stream
 
 QUEUE_FULL: Final = "the queue is full: publish again later"
 """Begins the `Overloaded` with which a broker refuses a message."""
@@ -77,6 +80,15 @@ def kind(error: Error) -> Kind | None:
     for cls, text, found in _CONTAINED:
         if isinstance(error, cls) and text in error.text:
             return found
+    return None
+
+
+def error_of(stream: Stream) -> Error | None:
+    """Return the error that has ended a stream, even if messages are still unread."""
+    try:
+        stream._check_open()
+    except Error as error:
+        return error.with_traceback(None)
     return None
 
 

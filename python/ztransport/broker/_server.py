@@ -256,7 +256,7 @@ class Broker:
                 yield cursor, gap
             finally:
                 cursor.is_closed = _has_unsubscribed(stream, queue, cursor)
-                error = hooks.error_of(stream)
+                error = refusals.error_of(stream)
                 if error is not None and refusals.kind(error) is refusals.Kind.GATEWAY_STOPPING:
                     queue.reserve(cursor, self._stall_rule.seconds)
 

@@ -14,7 +14,7 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._broker import hooks, lane_wire, layouts, refusals, wire
+from ztransport._broker import lane_wire, layouts, refusals, wire
 from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
 from ztransport._core import progress
@@ -251,7 +251,7 @@ async def _forward_end(client: zt.Stream, broker: zt.Stream) -> None:
     is_subscription = client.subject == "subscribe"
     if is_subscription and client.is_closed_by_peer:
         await broker.__aexit__(None, None, None)  # `close` would see the exception, and abort.
-    elif (error := hooks.error_of(client)) is not None:
+    elif (error := refusals.error_of(client)) is not None:
         if client._is_broken_off and not client._has_peer_left:
             broker.reset(error.passed_on())
     elif is_subscription:  # The broker then reserves the cursor for a while.

@@ -59,14 +59,6 @@ class Feed:
         is_planned = refusals.kind(end) is refusals.Kind.GATEWAY_STOPPING
         return not is_planned or self.offset > self.offset_at_end
 
-    def error(self) -> zt.Error | None:
-        """Return the error that has ended the stream, even if messages are still unread."""
-        try:
-            self.stream._check_open()
-        except zt.Error as error:
-            return error.with_traceback(None)
-        return None
-
 
 class Reader:
     """Reads one partition through a succession of streams, each of which is a `Feed`.
@@ -198,7 +190,8 @@ class Reader:
         self._adopt(self._parse(stream, first))
 
     def _warn_if_cut_off(self) -> None:
-        if self.cursor.early and self.feed and isinstance(self.feed.error(), zt.Overloaded):
+        feed = self.feed
+        if self.cursor.early and feed and isinstance(refusals.error_of(feed.stream), zt.Overloaded):
             _logger.warning(
                 "the message at offset %d of %r holds up the publishers: acknowledge it too",
                 self.cursor.committed,
@@ -254,7 +247,7 @@ class Reader:
             self._successors.append(feed)
 
     def _discard(self, feed: Feed) -> None:
-        error = feed.error()
+        error = refusals.error_of(feed.stream)
         if isinstance(error, zt.Rejected) and error.code == wire.MISROUTED:
             self._source.note_misrouting(error)
         self._source.abandon(feed.stream)
