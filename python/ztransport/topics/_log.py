@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import deque
 from collections.abc import Callable, Iterator, MutableSequence, Sequence
 from itertools import islice
 
@@ -10,7 +11,6 @@ from trio.lowlevel import ParkingLot
 
 from ztransport.topics import _memory
 from ztransport.topics._budget import Budget
-from ztransport.topics._history import History
 from ztransport.topics._memory import MESSAGE_OVERHEAD
 
 _Watcher = Callable[[list[bytes]], object]
@@ -29,7 +29,12 @@ class Log:
         self.size = self._dropped_bytes = 0
         self._watchers: tuple[_Watcher, ...] = ()
         self._appended = ParkingLot()
-        self.history: History | None = None
+        self.history: deque[bytes] | None = None
+        """The consumed messages that directly precede `begin`, if they are kept for subscribers of
+        an earlier broker. They only use the space that the queue leaves free, and stay charged to
+        the budget.
+        """
+        self._history_bytes = 0
         self.measure: Callable[[], None] = budget.measure
         self.find_memory: Callable[[int], int] = lambda needed: needed
         """Tries to make the given bytes available in the broker's memory budget, and returns how
@@ -52,14 +57,18 @@ class Log:
     @property
     def cost_with_history(self) -> int:
         """The bytes that the queued messages and the `history` of consumed ones take together."""
-        return self.cost + (0 if self.history is None else self.history.cost)
+        return self.cost + self._history_cost
+
+    @property
+    def _history_cost(self) -> int:
+        return self._history_bytes + MESSAGE_OVERHEAD * len(self.history or ())
 
     def storage(self) -> Iterator[MutableSequence[bytes]]:
         """Yield the containers that hold messages, so that a compaction can reallocate those."""
         if self._messages:
             yield self._messages
         if self.history:
-            yield self.history.messages
+            yield self.history
 
     def append(self, batch: Sequence[bytes]) -> int:
         """Store as many messages as fit, in order, and return their number."""
@@ -79,9 +88,8 @@ class Log:
         budget.free -= cost
         budget.until_measurement -= cost
         if count:
-            if self.history is not None:
-                queued = self.end - self.begin
-                self.history.trim(self._messages_max - queued, self._bytes_max - self.size)
+            if self.history:
+                self._trim_history(self.history)
             for watcher in self._watchers:
                 watcher(self._messages[-count:])
         if budget.until_measurement < 0:
@@ -164,26 +172,37 @@ class Log:
 
     def keep_history(self, is_kept: bool) -> None:
         """Drop the history, and begin a new one if consumed messages are to be kept."""
-        if self.history is not None:
-            self.history.clear()
-        self.history = History(self._budget) if is_kept else None
+        self._budget.free += self._history_cost
+        self.history, self._history_bytes = deque() if is_kept else None, 0
+
+    def _trim_history(self, history: deque[bytes]) -> None:
+        """Drop the oldest consumed messages until the rest fits beside the queued ones."""
+        count_max = self._messages_max - (self.end - self.begin)
+        bytes_max = self._bytes_max - self.size
+        while history and (self._history_bytes > bytes_max or len(history) > count_max):
+            size = len(history.popleft())
+            self._history_bytes -= size
+            self._budget.free += size + MESSAGE_OVERHEAD
 
     def _restore(self, offset: int) -> None:
         """Move the consumed messages from ``offset`` on back from the history into the queue."""
         if self.history and offset < self.begin:
-            restored = self.history.take_newest(self.begin - offset)
+            count = min(self.begin - offset, len(self.history))
+            restored = [self.history.pop() for _ in range(count)][::-1]
             self._messages[: self.begin - self._first] = restored
             size = sum(map(len, restored))
             self.size += size
+            self._history_bytes -= size
             self._dropped_bytes -= size
-            self._first = self.begin = self.begin - len(restored)
+            self._first = self.begin = self.begin - count
 
     def _drop_before(self, begin: int) -> None:
         start, stop = self.begin - self._first, begin - self._first
         dropped = self._messages[start:stop]
         size = sum(map(len, dropped))
         if self.history is not None:
-            self.history.extend(dropped, size)
+            self.history += dropped
+            self._history_bytes += size
         else:
             self._budget.free += size + MESSAGE_OVERHEAD * len(dropped)
         self._dropped_bytes += size
