@@ -18,8 +18,8 @@ from ztransport._broker.wire import READER_KEY
 from ztransport._core.progress import Watch
 from ztransport._ztransport import Notifier
 from ztransport.broker._gaps import Acknowledge
+from ztransport.topics._cursors import Cursor
 from ztransport.topics._queue import Queue
-from ztransport.topics._subscription import Cursor
 
 STOPPING: Final = "the broker is stopping: publish and subscribe elsewhere"
 

@@ -9,8 +9,8 @@ from typing import TypeAlias
 
 import ztransport as zt
 from ztransport._broker import wire
+from ztransport.topics._cursors import Cursor
 from ztransport.topics._queue import Queue
-from ztransport.topics._subscription import Cursor
 
 Acknowledge: TypeAlias = Callable[[Cursor, int], None]
 

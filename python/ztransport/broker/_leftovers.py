@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
+from ztransport.topics._cursors import Cursor
 from ztransport.topics._queue import Queue
-from ztransport.topics._subscription import Cursor
 from ztransport.topics._table import Table
 
 _logger = logging.getLogger("ztransport.broker")

@@ -25,9 +25,9 @@ from ztransport.broker._misrouting import Misrouting
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.topics import Topics, partition_of
 from ztransport.topics._backpressure import HoldTime
+from ztransport.topics._cursors import Cursor
 from ztransport.topics._partition import queue_of
 from ztransport.topics._queue import Queue
-from ztransport.topics._subscription import Cursor
 from ztransport.topics._table import MEMORY_FULL, Table
 from ztransport.topics._topics import table_of
 

@@ -16,8 +16,8 @@ earlier ones, so subscribers can still deduplicate by offset.
 `ztransport.broker` serves these queues over the network.
 """
 
+from ztransport.topics._cursors import Subscription
 from ztransport.topics._partition import Partition, partition_of
-from ztransport.topics._subscription import Subscription
 from ztransport.topics._topics import Topics
 
 __all__ = ["Partition", "Subscription", "Topics", "partition_of"]

@@ -19,8 +19,7 @@ import math
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
-from ztransport.topics._cursors import Cursors
-from ztransport.topics._subscription import Cursor
+from ztransport.topics._cursors import Cursor, Cursors
 
 SUSPENSION_SECONDS: Final = 600.0
 """How long undeclared cursors stay unprotected after one has expired while publishers waited."""

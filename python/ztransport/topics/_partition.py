@@ -12,10 +12,10 @@ from weakref import WeakValueDictionary
 from ztransport._broker import wire
 from ztransport._public import public
 from ztransport.topics._budget import Budget
+from ztransport.topics._cursors import Cursor, Subscription
 from ztransport.topics._losses import Losses
 from ztransport.topics._queue import Queue, Shared
 from ztransport.topics._reports import Reports
-from ztransport.topics._subscription import Cursor, Subscription
 
 PARTITIONS_MAX: Final = 4_096
 """The maximum number of partitions of a topic."""

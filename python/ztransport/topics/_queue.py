@@ -18,12 +18,11 @@ from ztransport._broker import wire
 from ztransport._broker.wire import ReaderId
 from ztransport.topics._backpressure import Backpressure
 from ztransport.topics._budget import Budget
-from ztransport.topics._cursors import Cursors
+from ztransport.topics._cursors import Cursor, Cursors
 from ztransport.topics._log import Log
 from ztransport.topics._losses import Losses
 from ztransport.topics._memory import MESSAGE_OVERHEAD
 from ztransport.topics._reports import Reports
-from ztransport.topics._subscription import Cursor
 from ztransport.topics._timers import Timers
 
 

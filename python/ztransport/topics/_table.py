@@ -15,11 +15,11 @@ from ztransport._broker import refusals
 from ztransport.topics import _declarations, _memory
 from ztransport.topics._backpressure import HoldTime
 from ztransport.topics._budget import Budget
+from ztransport.topics._cursors import Cursor
 from ztransport.topics._losses import Losses
 from ztransport.topics._pressure import Pressure
 from ztransport.topics._queue import Queue, Shared
 from ztransport.topics._reports import Reports, report_unseen
-from ztransport.topics._subscription import Cursor
 
 MEMORY_FULL: Final = f"{refusals.QUEUE_FULL}, or give the broker more memory"
 
