@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final, Protocol
 
 import trio
 
 import ztransport as zt
 from ztransport._broker import lane_wire, layouts, refusals
+from ztransport.topics import partition_of
 
 _POLL_SECONDS: Final = 0.01
 
@@ -29,15 +30,8 @@ class Brokers(Protocol):
 class GatewayLanes:
     """Forwards the messages of lanes as ``publish``, unless the program handles or routes those."""
 
-    def __init__(
-        self,
-        node: zt.Node,
-        brokers: Brokers,
-        partition_of: Callable[[Mapping[str, bytes], int], int],
-        is_standard: Callable[[], bool],
-    ) -> None:
-        self._partition_of, self._is_standard = partition_of, is_standard
-        self._node, self._brokers = node, brokers
+    def __init__(self, node: zt.Node, brokers: Brokers, is_standard: Callable[[], bool]) -> None:
+        self._node, self._brokers, self._is_standard = node, brokers, is_standard
         self._layout = brokers.partitions, brokers.count
         self._stamp = layouts.stamp(brokers.partitions)
         self._default_handler = node._handler("", False)
@@ -104,7 +98,7 @@ class GatewayLanes:
         ):
             try:
                 # This inlines `Brokers.of` for speed. A broker with capacity is reachable.
-                partition = self._partition_of(message.metadata, brokers.partitions)
+                partition = partition_of(message.metadata, brokers.partitions)
                 broker, is_stopping = brokers.peers.get(partition % brokers.count), False
                 if broker is None or not broker._has_capacity:
                     is_stopping = self._has_sent_goaway(broker := brokers.at(partition))

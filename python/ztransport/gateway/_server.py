@@ -27,8 +27,6 @@ from ztransport.gateway._names import Names
 from ztransport.topics import partition_of
 from ztransport.topics._partition import PARTITIONS_MAX
 
-__all__ = ["Brokers", "Gateway", "main", "open_brokers", "open_gateway"]
-
 _logger = logging.getLogger("ztransport.gateway")
 
 UNREACHABLE: Final = (zt.ConnectFailed, zt.ConnectionLost, zt.HandshakeTimeout, zt.ShuttingDown)
@@ -92,7 +90,7 @@ class Gateway:
         self._is_stopping = False
         brokers._report_with(node)
         node.handle_prefix("", brokers.forward)
-        lanes = GatewayLanes(node, brokers, partition_of, lambda: _is_standard(brokers))
+        lanes = GatewayLanes(node, brokers, lambda: _is_standard(brokers))
         node._handle(layouts.SUBJECT, partial(self._receive_layout, lanes), False)
         brokers._tasks.start_soon(brokers._announcer.run, lanes.divide)
         for subject in _TOPIC_STREAMS:  # A prefix handler of the program must not replace these.
