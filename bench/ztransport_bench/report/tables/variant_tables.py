@@ -177,16 +177,13 @@ def _outcome_column(outcome: str) -> Column:
     return outcome, format_cell
 
 
-def _change_column(scene: Scene, metric: str, *, is_brief: bool = False) -> Column:
+def _change_column(scene: Scene, metric: str) -> Column:
     """Return the column of a metric's change from the baseline."""
 
     def format_cell(row: Costs) -> str:
         if row.variant == scene.baseline:
             return ""
-        comparison = scene.between(row.variant, scene.baseline, metric)
-        if comparison and is_brief:
-            return words.brief_change(comparison)
-        return words.change(comparison)
+        return words.change(scene.between(row.variant, scene.baseline, metric))
 
     versus = f"vs {words.way(scene.baseline)}"
     if metric == st.THROUGHPUT:
