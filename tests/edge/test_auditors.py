@@ -17,7 +17,6 @@ from ztransport._ztransport import audit_fields
 from ztransport.edge import ANONYMOUS, Access, Rule, zeebe
 from ztransport.edge._calls import PublicCaller
 from ztransport.edge.audit import AuditLog, _refusals
-from ztransport.edge.audit._log import TEXT_LENGTH_MAX
 from ztransport.edge.audit._signed_log import LogChanged, verify
 from ztransport.edge.authentication import Authentication, Proxy
 from ztransport.grpc import Status
@@ -222,4 +221,4 @@ def test_any_audit_detail_is_encoded_as_one_line_of_ascii_json(value):
     body = audit_fields(call, "SUCCESS", "OK", 0, {"detail": value})
     assert body.decode("ascii").isprintable()
     found = json.loads(b"{%s}" % body[1:])
-    assert (found["detail"], found["resource"]) == (value, "x" * TEXT_LENGTH_MAX)
+    assert (found["detail"], found["resource"]) == (value, "x" * 512)

@@ -47,9 +47,6 @@ FILE_BYTES_MAX: Final = 64 << 20
 WAITING_BYTES_MAX: Final = 16 << 20
 """Limit of the lines buffered in memory while writes fail. Further lines are counted as lost."""
 
-TEXT_LENGTH_MAX: Final = 512
-"""Length to which `audit_fields` truncates each text field."""
-
 SUMMARY_SECONDS: Final = 60.0
 """Minimum interval between summary lines, which count the refused calls that the rate limit kept
 out of the log.
