@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ztransport import _errors as errors
+from ztransport._words import counted
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -183,8 +184,9 @@ class Log:
 
     def stream_cut(self, subject: str, count: int, why: str) -> None:
         """Log that a stream which the program has dropped ends with unacknowledged messages."""
-        text = "a dropped stream on %r ends with %d messages unacknowledged: %s"
-        self._peers.write(logging.WARNING, (text, subject, count, why), (subject, text))
+        text = "a dropped stream on %r ends with %s unacknowledged: %s"
+        messages = counted(count, "message")
+        self._peers.write(logging.WARNING, (text, subject, messages, why), (subject, text))
 
     def withheld(self, subject: str, count: int) -> None:
         """Log that a stream was closed normally with its last message unacknowledged."""

@@ -113,7 +113,9 @@ async def test_a_stored_position_before_the_oldest_message_raises_once_except_in
         for is_expected in (is_raised, False, False):
             async with AsyncExitStack() as new:
                 if is_expected:
-                    new.enter_context(pytest.raises(zt.Rejected, match="1 messages"))
+                    new.enter_context(
+                        pytest.raises(zt.Rejected, match="1 message of .* was dropped")
+                    )
                 await new.enter_async_context(subscribe(successor, "jobs", position=positions[0]))
 
 

@@ -127,6 +127,13 @@ async def test_parts_larger_than_bytes_max_are_refused_on_both_sides_before_any_
         assert receiver.is_closed
 
 
+async def test_the_refusal_of_a_single_part_is_worded_in_the_singular():
+    async with stream_ends() as (sender, receiver):
+        await sender.send_parts([b"abc"])
+        with pytest.raises(zt.LimitExceeded, match="^1 part of 3 bytes exceeds"):
+            await receiver.receive_parts(bytes_max=2)
+
+
 def header(count, total, *sizes):
     return HEAD.pack(MAGIC, count, total) + struct.pack(f"<{len(sizes)}Q", *sizes)
 

@@ -9,6 +9,7 @@ from typing import TypeAlias
 
 import ztransport as zt
 from ztransport._broker import wire
+from ztransport._words import counted
 from ztransport.topics._cursors import Cursor
 from ztransport.topics._queue import Queue
 
@@ -69,9 +70,10 @@ class Gap:
             label, name = self._key
             is_declared = name in self._queue.backpressure.declared
             remedy = "raise --subscriber-hold" if is_declared else "declare it (--subscriber)"
+            messages, verb = counted(self._count, "message"), "was" if self._count == 1 else "were"
             raise zt.Rejected(
                 wire.DROPPED,
-                f"{self._count} messages of {label} were dropped while {name!r} was absent:"
+                f"{messages} of {label} {verb} dropped while {name!r} was absent:"
                 f" subscribe again to continue, and {remedy} at the broker to keep them",
             ).passed_on()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from ztransport._words import counted
 from ztransport.topics._cursors import Cursor
 from ztransport.topics._queue import Queue
 from ztransport.topics._table import Table
@@ -61,8 +62,11 @@ class Leftovers:
             unacknowledged += sent - consumed
             awaited += consumed - min([consumed, *queue.cursors.awaited().values()])
         if lost:
-            _logger.warning("%d undelivered messages are lost", lost)
+            forms = "undelivered message is", "undelivered messages are"
+            _logger.warning("%s lost", counted(lost, *forms))
         if unacknowledged:
-            _logger.warning("%d messages were sent, but are unacknowledged", unacknowledged)
+            forms = "message was sent, but is", "messages were sent, but are"
+            _logger.warning("%s unacknowledged", counted(unacknowledged, *forms))
         if awaited:
-            _logger.warning("%d messages that only absent subscribers lack are dropped", awaited)
+            subject, verb = counted(awaited, "message"), "is" if awaited == 1 else "are"
+            _logger.warning("%s that only absent subscribers lack %s dropped", subject, verb)

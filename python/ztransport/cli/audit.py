@@ -11,6 +11,7 @@ import typer
 
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import check_path
+from ztransport._words import counted
 from ztransport.cli._terminal import printable
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ def audit_verify(
 
 
 def _describe(found: Summary) -> str:
-    text = f"unchanged: {_counted(found.signed, 'line')}"
+    text = f"unchanged: {counted(found.signed, 'line')}"
     if found.signed:
         text += f", from {found.first} to {found.last}"
     if found.worker:
@@ -103,17 +104,13 @@ def _describe(found: Summary) -> str:
     if not found.is_closed:
         text += "; the log is not marked as closed"
     if found.torn_bytes:
-        text += f"; an incomplete last line, not signed: {_counted(found.torn_bytes, 'byte')}"
+        text += f"; an incomplete last line, not signed: {counted(found.torn_bytes, 'byte')}"
     if found.others:
         text += f"; not part of the log: {printable(', '.join(found.others))}"
     if found.unsigned:
-        text += f"; after the last checkpoint, not signed yet: {_counted(found.unsigned, 'line')}"
+        text += f"; after the last checkpoint, not signed yet: {counted(found.unsigned, 'line')}"
     if found.lost:
-        text += f"; without a line, because it could not be written: {_counted(found.lost, 'call')}"
+        text += f"; without a line, because it could not be written: {counted(found.lost, 'call')}"
     if found.omitted:
-        text += f"; refused and only counted: {_counted(found.omitted, 'call')}"
+        text += f"; refused and only counted: {counted(found.omitted, 'call')}"
     return text
-
-
-def _counted(number: int, thing: str) -> str:
-    return f"{number} {thing}" if number == 1 else f"{number} {thing}s"

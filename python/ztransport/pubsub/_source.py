@@ -16,6 +16,7 @@ import ztransport as zt
 from ztransport._backends import base
 from ztransport._broker import refusals, wire
 from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
+from ztransport._words import counted
 from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
@@ -247,10 +248,12 @@ class Source:
         misrouting, self.misrouting = self.misrouting, None
         causes = []
         if self.dropped:
+            verb, them = ("was", "it") if self.dropped == 1 else ("were", "them")
             causes.append(
-                f"{self.dropped} messages of {self.topic!r} were dropped before the subscriber read"
-                " them: its committed offset has expired (see --subscriber and --subscriber-hold at"
-                " the broker), or it has acknowledged them after the position that it has stored"
+                f"{counted(self.dropped, 'message')} of {self.topic!r} {verb} dropped before the"
+                f" subscriber read {them}: its committed offset has expired (see --subscriber and"
+                f" --subscriber-hold at the broker), or it has acknowledged {them} after the"
+                " position that it has stored"
             )
         if self._must_raise_crash:
             causes.append(

@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Final
 
 from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
+from ztransport._words import counted
 
 RETAINED_BYTES_MAX: Final = 256 << 20
 """The memory that all topics may retain for one absent subscriber without a warning."""
@@ -47,11 +48,9 @@ class Reports:
     def evicted(self, name: str | None, partition: str, missed: int, reason: str) -> None:
         """Report an evicted cursor. ``reason`` is a limit's label, or any other text."""
         if missed or reason in _LIMITS:
-            text = (
-                "the absent subscriber %r loses its committed offset in %s and misses %d"
-                " messages: %s"
-            )
-            _logger.warning(text, name, partition, missed, _LIMITS.get(reason, reason))
+            text = "the absent subscriber %r loses its committed offset in %s%s: %s"
+            misses = f" and misses {counted(missed, 'message')}" if missed else ""
+            _logger.warning(text, name, partition, misses, _LIMITS.get(reason, reason))
         self.evictions[reason if reason in _LIMITS else "other"] += 1
 
     def publishers_wait(self, name: str | None, partition: str, *, is_declared: bool) -> None:

@@ -217,8 +217,9 @@ def _describe_change(path: Path, key: VerifierKey, size: int) -> str:
     """Describe which part of a file was changed."""
     first, last = _changed_part(path, key, size)
     before = f"; before line {first} nothing was changed" if first > 1 else ""
+    where = f"at line {first}" if first == last else f"between lines {first} and {last}"
     return (
-        f"{path} is not as it was written: between lines {first} and {last} something was changed, "
+        f"{path} is not as it was written: {where} something was changed, "
         f"added, moved or removed{before}"
     )
 
