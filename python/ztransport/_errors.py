@@ -113,7 +113,7 @@ class Error(Exception):
         if self._call is None:
             return ""
         kind, subject, peer, *timeout = self._call
-        bound = f", timeout={timeout[0]}" if timeout else ""
+        bound = f", timeout={_rounded(timeout[0])}" if timeout else ""
         return f"{kind} {subject!r} to {peer}{bound}"
 
     def __str__(self) -> str:
@@ -473,3 +473,10 @@ class ListenFailed(ConfigurationError, OSError):
 
 # Nothing raises these names, but pickles from 0.15.0 and older use them, and must still load.
 _MessageStalled, _MetadataTooLarge = ConnectionLost, LimitExceeded
+
+
+def _rounded(seconds: float | None) -> float | None:
+    """Round a timeout for display, because a retry gets whatever time remains."""
+    if seconds is None:
+        return None
+    return float(f"{seconds:.3g}") if seconds < 1 else round(seconds, 3)

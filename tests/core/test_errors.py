@@ -189,6 +189,18 @@ def names_call(error: BaseException, call: str, node: Any) -> bool:
 
 
 @every_backend
+@pytest.mark.parametrize(
+    ("timeout", "shown"), [(0.918787125000199, "0.919"), (86_400.12345, "86400.123")]
+)
+async def test_an_error_shows_a_rounded_timeout(backend: Backend, timeout, shown) -> None:
+    large = bytes(backend.zt.Limits().message_bytes_max + 1)
+    async with pair(backend) as (_, peer):
+        with pytest.raises(backend.zt.LimitExceeded) as caught:
+            await peer.request("order", large, timeout=timeout)
+        assert str(caught.value).endswith(f"timeout={shown})")
+
+
+@every_backend
 @pytest.mark.default_timeouts
 @pytest.mark.usefixtures("no_grace_period")
 async def test_errors_of_batches_sends_and_streams_name_the_call_and_the_peer(
