@@ -69,8 +69,8 @@ UNTAKEN: Final = (
 
 QUERY_RESET: Final = (
     "a dropped stream on %r was reset, because a new call needed its slot: call reset() with an"
-    " error on a watch that you stop reading, as close() keeps its slot until the handler ends."
-    " Further resets are not logged"
+    " error on a long-lived stream that you stop reading, as close() keeps its slot until the"
+    " handler ends. Further resets are not logged"
 )
 
 STREAMS_OUTLAST: Final = (

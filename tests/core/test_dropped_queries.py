@@ -74,7 +74,7 @@ async def test_closed_watches_keep_their_slots_and_the_error_advises_a_reset(bac
             (await query(peer)).reset(zt.Rejected(1, "no longer watched"))
         for _ in range(SLOTS):
             (await query(peer)).close()
-        with pytest.raises(zt.LimitExceeded, match=r"call reset\(\) with an error on a watch"):
+        with pytest.raises(zt.LimitExceeded, match=r"call reset\(\) with an error on a long-lived"):
             await query(peer)
 
 

@@ -36,8 +36,8 @@ _HELD_BY_UPLOADS: Final = (
     "raise Limits.streams_max there"
 )
 _HELD_BY_WATCHES: Final = (
-    "; call reset() with an error on a watch that you stop reading, as close() keeps its slot "
-    "until the handler ends"
+    "; call reset() with an error on a long-lived stream that you stop reading, as close() keeps "
+    "its slot until the handler ends"
 )
 
 

@@ -363,7 +363,7 @@ class Pool(verdicts.ReplicaSet):
         return found
 
     def _cancel_if_lost(self, replica: Replica, check: health.Check) -> None:
-        # A stream may be an idle watch, which must not delay the return of an ejected server.
+        # A long-lived stream may be idle, and must not delay the return of an ejected server.
         with_streams = not replica.is_unhealthy
         has_calls = replica.running > 0 or self._is_used(check.peer, with_streams=with_streams)
         if replica.activity.gives_up_check(
