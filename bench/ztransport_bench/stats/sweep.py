@@ -205,12 +205,6 @@ class Sweep:
         return [name for name in wanted if name and name in self.variants]
 
     @property
-    def leading(self) -> list[str]:
-        """The most important variants, which come first in a table."""
-        wanted = (st.PLAIN, st.TWIN_1, st.TLS, st.MTLS, *self.proxies, self.mesh, EDGE)
-        return [name for name in self.variants if name in wanted]
-
-    @property
     def columns(self) -> list[str]:
         """The few variants that a table or chart of several workloads has room for."""
         wanted = (st.PLAIN, st.TLS, st.MTLS, self._main_proxy, self.mesh)

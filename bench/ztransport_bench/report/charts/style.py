@@ -21,7 +21,6 @@ from ztransport_bench.stats import statistics as st
 
 GREY = "#999999"
 BLACK = "#000000"
-INK = "#333333"
 ORANGE = "#e69f00"
 SKY = "#56b4e9"
 GREEN = "#009e73"

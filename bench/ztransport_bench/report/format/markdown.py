@@ -13,9 +13,8 @@ from ztransport.cli._terminal import printable
 from ztransport_bench.report.format.words import Grid, supported_interval
 from ztransport_bench.stats.intervals import Estimate
 
-__all__ = ["grid_text", "table", "whole"]
+__all__ = ["grid_text", "table"]
 
-NONE = "–"
 WIDTH_MAX = 10_000  # wide enough that no cell is truncated
 
 
@@ -69,8 +68,3 @@ def _prefix(value: float) -> tuple[float, str]:
         if value >= size:
             return size, prefix
     return 1, ""
-
-
-def whole(value: float | None) -> str:
-    """A figure without decimals; a dash where it is unknown."""
-    return NONE if value is None else f"{value:.0f}"

@@ -31,7 +31,6 @@ __all__ = [
     "found",
     "listed",
     "marked",
-    "noise",
     "percent",
     "proxy",
     "shortened",
@@ -198,12 +197,6 @@ def listed(names: Sequence[str]) -> str:
         return ""
     all_but_last = ", ".join(names[:-1])
     return " and ".join(part for part in (all_but_last, names[-1]) if part)
-
-
-def noise(scene: Scene, metric: str) -> str:
-    """Format how much a metric varies between two identical variants: "± 1.4 %"."""
-    floor = scene.floors.get(metric)
-    return "unknown" if floor is None else f"± {percent(floor - 1)}"
 
 
 def percent(share: float) -> str:
