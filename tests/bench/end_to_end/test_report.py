@@ -44,7 +44,6 @@ def summary_of(costs: dict[str, float], blocks: int = 6, **changes: object) -> S
 TWINS = {"plain": 4.0, "plain-twin-1": 4.01, "plain-twin-2": 4.0}
 
 
-BEGIN = "Against plaintext, TLS in the process "
 ADVICE = "\nUse TLS in the process"
 
 
@@ -54,7 +53,7 @@ def test_a_run_without_a_valid_pair_of_tls_and_plaintext_measurements_reports_no
     windows = [window("plain", 0), window("tls", 0, reasons=["errors: 3"]), window("tls", 1)]
     summary = statistics.summarise(Run(Path("made"), manifest(), windows))
     assert " ".join(answer.of(result_of(summary)).sentences).startswith("This run does not compare")
-    assert verbose.tables(result_of(summary))
+    assert verbose.details(result_of(summary))
 
 
 def test_caveats_report_an_unfinished_run_and_identical_control_variants_that_differ() -> None:
@@ -67,8 +66,8 @@ def test_caveats_report_an_unfinished_run_and_identical_control_variants_that_di
 
 
 def test_the_full_report_has_every_variant_workload_and_cost_component(run_path: Path) -> None:
-    text = verbose.tables(evaluate(open_run(run_path)))
-    assert text.startswith(BEGIN)
+    text = verbose.details(evaluate(open_run(run_path)))
+    assert text.startswith(verbose.MEASURED_AS)
     assert "request/reply 128 B, 64 in flight at 50,000 messages/s" in text
     assert "request-128-x1, closed loop" in text
     for variant in COSTS:
@@ -79,7 +78,7 @@ def test_the_full_report_has_every_variant_workload_and_cost_component(run_path:
 
 
 def test_verbose_tables_use_the_same_wording_as_the_summary_and_no_internal_json_labels() -> None:
-    text = verbose.tables(result_of(summary_of({**TWINS, "tls": 4.001, "mtls": 5.0})))
+    text = verbose.details(result_of(summary_of({**TWINS, "tls": 4.001, "mtls": 5.0})))
     assert " tie (" in next(line for line in text.splitlines() if line.startswith("| TLS in"))
     assert " +25 % (" in next(line for line in text.splitlines() if line.startswith("| mutual"))
     assert not re.search("resolved|twin", text)
@@ -88,7 +87,7 @@ def test_verbose_tables_use_the_same_wording_as_the_summary_and_no_internal_json
 def test_invalid_windows_are_listed_with_their_reason_below_the_table() -> None:
     windows = [window(variant, block) for block in range(6) for variant in (*TWINS, "tls")]
     windows.append(window("tls", 6, count=0, reasons=["proxy died: nginx was ended by SIGKILL"]))
-    text = verbose.tables(evaluate(Run(Path("made"), manifest(), windows)))
+    text = verbose.details(evaluate(Run(Path("made"), manifest(), windows)))
     assert "invalid, TLS in the process: proxy died (1)" in text
     assert " 6/7 |" in text
 

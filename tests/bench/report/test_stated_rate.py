@@ -16,7 +16,7 @@ from ztransport_bench.record import Run
 from ztransport_bench.report import answer, budget, export, provisional, verbose
 from ztransport_bench.report.charts import plots
 from ztransport_bench.report.format import table_layout, words
-from ztransport_bench.report.tables import added_costs, workload_tables
+from ztransport_bench.report.tables import added_costs
 from ztransport_bench.result import evaluate
 from ztransport_bench.stats import statistics
 from ztransport_bench.stats.intervals import Estimate
@@ -308,10 +308,7 @@ def test_only_a_wide_change_without_a_verdict_becomes_a_range_and_it_keeps_its_b
     summary = noisy(change**sign, spread)
     sweep = main_sweep(summary)
     at_rate = added_costs.cell(sweep.stated, "tls", statistics.SERVER_CPU)
-    throughput = workload_tables.change(sweep.closed, "tls")
-    assert [
-        bool(re.fullmatch(r"-[\d.]+ to \+[\d.]+( %)?", cell)) for cell in (at_rate, throughput)
-    ] == [is_noise] * 2
+    assert bool(re.fullmatch(r"-[\d.]+ to \+[\d.]+( %)?", at_rate)) == is_noise
     assert len(plots.overview(summary).axes[0].patches) == 6
     assert len(plots.added(main_sweep(summary)).axes[0].patches) == 3
     assert words.signed(change**sign) in verbose.details(result_of(summary))

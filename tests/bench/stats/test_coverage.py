@@ -98,7 +98,7 @@ def test_error_note_and_table_report_the_same_count_of_usable_measurements() -> 
     assert "bench doctor" in message
     note = "request-128-x1, open loop: too few valid blocks: tls (5 of 12 blocks count)."
     assert note in conditions.caveats(result_of(summary))
-    text = verbose.tables(result_of(summary))
+    text = verbose.details(result_of(summary))
     assert f"Note: {note}" in text
     assert next(line for line in text.splitlines() if "| TLS in the process " in line).endswith(
         " 5/12 |"
@@ -140,7 +140,7 @@ def test_windows_disturbed_by_other_load_are_left_out_if_half_of_the_measurement
     summary = run_of({"tls": 6}, DISTURBED)
     assert not summary.scenes[0].rough
     assert tls_of(summary).blocks_counted == 6
-    assert coverage.ROUGH not in verbose.tables(result_of(summary))
+    assert coverage.ROUGH not in verbose.details(result_of(summary))
 
 
 def test_an_unfinished_or_damaged_record_is_not_a_valid_run() -> None:

@@ -89,14 +89,3 @@ def limiter(limited: Iterable[st.Costs | None]) -> str:
     if any(costs and metrics.SERVER in str(costs.limited_by) for costs in limited):
         return "The load generator, with the server,"
     return "The load generator, not the server,"
-
-
-def change(scene: Scene, variant: str) -> str:
-    """Format a variant's throughput as a change from plaintext's, or else its own."""
-    comparison = scene.between(variant, scene.baseline, st.THROUGHPUT)
-    if comparison is None:
-        costs = scene.of(variant)
-        return words.supported(costs.throughput if costs else None)
-    if comparison.is_noise:
-        return words.change_range(comparison.ratio)
-    return words.with_reach(comparison.ratio)

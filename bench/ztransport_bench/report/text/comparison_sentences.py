@@ -9,11 +9,11 @@ from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS
 from ztransport_bench.report.format import words
 from ztransport_bench.stats import intervals
 from ztransport_bench.stats import statistics as st
-from ztransport_bench.stats.statistics import Comparison, Scene, Summary
-from ztransport_bench.stats.sweep import Sweep, main_sweep, paired
+from ztransport_bench.stats.statistics import Comparison, Scene
+from ztransport_bench.stats.sweep import Sweep, paired
 from ztransport_bench.stats.terms import CHEAPER, SATURATED
 
-__all__ = ["of_grpc", "sentence", "sentences"]
+__all__ = ["of_grpc", "sentences"]
 
 UNCOMPARED = "This run does not compare encryption with plaintext."
 PHRASES = {
@@ -44,11 +44,6 @@ def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.SERVER_CPU, st.P50)) ->
         return _describe_matches(sweep, _target_matches(sweep, metrics))
     matches = (match for match in _variant_matches(sweep, at_rate) if _is_fair(sweep, match))
     return _describe_matches(sweep, matches) or [UNCOMPARED]
-
-
-def sentence(summary: Summary) -> str:
-    """Compare in-process TLS with plaintext and with the best proxy, in words."""
-    return " ".join(sentences(main_sweep(summary)))
 
 
 def _variant_matches(sweep: Sweep, at_rate: Sequence[str]) -> Iterator[_Match]:
