@@ -52,7 +52,7 @@ class GatewayLanes:
 
     @property
     def count(self) -> int:
-        """The number of lanes."""
+        """The number of lanes that the gateway offers to each publisher."""
         return self._layout[1]
 
     def _open_lane(self, message: zt.Message) -> bytes:

@@ -1,7 +1,8 @@
 //! Decides when to write a message immediately, instead of batching it.
 //!
-//! A message after a pause is written at once, because its task may go on to compute and keep the
-//! event loop from flushing. So is the message of an application thread that will block next.
+//! A message is written at once if none has been for `WRITE_PAUSE_NANOS`, because its task may go
+//! on to compute and keep the event loop from flushing. So is the message of an application thread
+//! that will block next.
 
 use std::time::{Duration, Instant};
 
