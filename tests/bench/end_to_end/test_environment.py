@@ -70,7 +70,7 @@ def test_the_relay_reports_the_same_tls_library_as_the_extension() -> None:
 def test_broker_and_gateway_use_the_default_idle_strategy_that_the_record_states() -> None:
     described = environment.idle_strategies()
     assert set(described.values()) <= {"sleep", "adaptive", "spin"}
-    for role in ("broker", "gateway/_server"):
+    for role in ("broker/_server", "gateway/_server"):
         source = ast.parse((ROOT / f"python/ztransport/{role}.py").read_text(encoding="utf-8"))
         opened = [one for one in ast.walk(source) if isinstance(one, ast.Call)]
         given = {word.arg for call in opened for word in call.keywords}

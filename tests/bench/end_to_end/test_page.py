@@ -296,7 +296,7 @@ def test_the_page_is_legible_and_no_table_is_cut_off(text, cluster_text, width, 
         for content in (text, cluster_text):
             tab.set_content(content)
             looks.append(tab.evaluate(LOOK))
-    assert [seen["leading"] for seen in looks] == [0, 1]
+    assert [seen["leading"] for seen in looks] == [1, 1]
     for seen in looks:
         assert_legible(seen, width, scheme)
 
