@@ -118,7 +118,7 @@ def test_no_advice_recommends_a_rate_that_the_truth_or_the_record_refutes(world)
     for rate, budget_s in itertools.product(RATES, BUDGETS_S):
         decision = decide(world.summary, rate, budget_s)
         text = budget.advice(result_of(world.summary), rate, 1e3 * budget_s)
-        assert text.startswith(("Use", "Too few")) == bool(decision.recommended)
+        assert text.startswith(("Use", "There are too few")) == bool(decision.recommended)
         assert not decision.ruled_out.keys() & decision.inconclusive.keys()
         for name in decision.recommended:
             assert world.fits(name, rate, budget_s)

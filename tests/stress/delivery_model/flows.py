@@ -114,6 +114,10 @@ class Topic:
         with suppress(Waiting):
             self._arrived([self._backend.next(self._subscription, within=BRIEFLY)])
 
+    def close(self):
+        """Close the subscription, as a drain would wait for a live thread that has read it."""
+        self._backend.call(self._subscription.close)
+
     def _arrived(self, messages):
         for message in messages:
             self.flows[int(message.payload.partition(b"/")[0])].arrived(message.payload)

@@ -131,6 +131,7 @@ class Delivery(RuleBasedStateMachine):
             topic.receive(topic.outstanding, in_batches=True)
             for flow in topic.flows:
                 flow.wait_for_sender()
+            topic.close()
         self.handled.hold(count=40)
         for client in self.clients:
             is_drained = self.backend.call(client.drain, HANG_SECONDS, within=None)
