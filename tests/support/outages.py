@@ -5,6 +5,7 @@ balancer, `Group` and the edge's forwarding are the real ones.
 """
 
 import itertools
+import math
 import random
 from collections import deque
 from contextlib import closing, suppress
@@ -205,6 +206,7 @@ class Connection:
     node_id = ""
     _takes_calls = _has_capacity = True
     is_away = _has_unread_input = False
+    _seconds_since_progress = math.inf
 
     def __init__(self, loop, server):
         self._loop, self._server, self._closed = loop, server, Waiter()
@@ -335,6 +337,8 @@ def _pool(loop, servers, patch):
         _limits=zt.Limits(),
         _begin=loop.start,
         _memberships=set(),
+        _open_group=lambda *_: None,
+        _close_group=lambda *_: None,
         _backoff=lambda: Backoff(zt.Limits(), loop.now),
         _new_peer=lambda name, *_, **__: Connection(loop, servers[name]),
     )
