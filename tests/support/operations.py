@@ -254,6 +254,7 @@ async def departed_subscriber(site):
     async with site.node(None) as node, pubsub.subscribe(await site.dial(node), "t") as topic:
         await pubsub.publish(await site.dial(node), "t", fresh())
         await anext(topic)
+        topic.acknowledge()
         await topic.unsubscribe()
     await until(lambda: site.server.peer_count <= peers)
 
