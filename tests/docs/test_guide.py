@@ -26,6 +26,7 @@ import pytest
 
 from tests.support import tools, tree
 from tests.support.pages import BLOCK
+from tests.support.threads import IS_FREE_THREADED
 
 ROOT = Path(__file__).parents[2]
 REFERENCE = ("broker", "cli", "edge", "grpc", "guarantees", "limits", "settings", "tls", "zeebe")
@@ -170,6 +171,8 @@ def run_page(page: Path, folder: Path, *replacements: Path) -> None:
         (folder / example.name).write_text(example.read_text().replace("127.0.0.1", address))
     with terminals() as running:
         for block in blocks(page, address):
+            if IS_FREE_THREADED and block.text.startswith("$ python gevent_"):
+                continue  # gevent has no wheel for this Python.
             if block.kind == "console":
                 run_terminal(block, folder, running)
             elif block.name:
