@@ -46,14 +46,21 @@ _RESULT_KEYS = {
 class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     """A run's windows as numpy columns of equal length, by column name.
 
-    `block`, `round`, `order`, `generation`, `variant`, `workload`, `load`, `valid`, `counts`
-    (whether the summary uses the window), `rate_asked`, `in_flight`, `count`, `sent`, `rejected`,
-    `bytes`, `seconds`, `throughput` (messages/s), `cores`, `cpu_us` and `cpu_us_<role>` (per
-    message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`,
-    `server_memory_bytes` (read once a block), `unbroken` (whether it is the sustained load that
-    ends a run), `staircase` (whether it is a step of the search for capacity). A number that is not
-    known, as a percentile of too few samples, is NaN. `run.windows` has the windows as they are
-    stored.
+    The columns `block`, `round`, `order` and `generation` give a window's position in the run. A
+    generation lasts from one start of the processes to the next. `variant`, `workload`, `load`,
+    `rate_asked` and `in_flight` say what the window measured.
+
+    The measurements are `count`, `sent`, `rejected`, `bytes`, `seconds`, `throughput` (in messages
+    a second), `cores`, `steal_share` and `generator_busy_share`. `cpu_us` and `cpu_us_<role>` are
+    CPU times per message. The percentiles have names such as `response_p50_us` and
+    `send_delay_p999_us`. `server_memory_bytes` is read only once in each block. An unknown number
+    is NaN, such as a percentile for which there are too few samples.
+
+    Four columns are flags. `valid` marks the valid windows, and `counts` marks the windows that the
+    summary uses. `unbroken` marks the sustained load that ends a run, and `staircase` marks the
+    steps of the search for a variant's capacity.
+
+    The attribute `run.windows` has the windows in the form in which the record stores them.
     """
 
     def __init__(self, result: Result, columns: Mapping[str, Column] | None = None) -> None:
@@ -80,7 +87,7 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
 
     @property
     def rate(self) -> float | None:
-        """The offered rate at which the answer compares costs: your `--rate`, if you gave one."""
+        """The offered rate at which the summary compares costs: your `--rate`, if you gave one."""
         stated = self._result.sweep.stated
         return stated.rate if stated else None
 

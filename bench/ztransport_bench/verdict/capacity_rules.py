@@ -19,13 +19,20 @@ from ztransport_bench.verdict.rate_trials import Trials
 @public
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """A variant's capacity in short windows. It compares variants, and promises no p99.
+    """The rate up to which a variant meets the p99 budget in short windows.
 
-    `rate` is in messages per second, and None if no rate passed. `share` divides it by that of
-    plaintext, or of the first target, and lies between `share_low` and `share_high`. These are the
-    95 % interval for `--rate auto`, and for a list of rates what the steps between them leave open.
-    A share or bound that the run cannot give is None. For another budget than `--rate auto`
-    followed, `rate` is a lower bound and has no share.
+    Use the capacity to compare variants. It does not promise a p99 under sustained load.
+
+    `rate` is the capacity in messages per second, or None if the variant passed at no rate.
+    `share` is that rate divided by the capacity of plaintext, or of the first target.
+
+    `share_low` and `share_high` are the bounds of the share. With `--rate auto`, they are the 95 %
+    confidence interval. With a list of rates, they allow for each true capacity lying anywhere
+    between the highest rate that passed and the next rate. If the run cannot give a share or a
+    bound, that field is None.
+
+    If you judge a run of `--rate auto` against a budget other than the run's own, `rate` is only a
+    lower bound, and `share` is None.
     """
 
     rate: float | None

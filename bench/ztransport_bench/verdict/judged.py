@@ -20,24 +20,29 @@ __all__ = ["Capacity", "Choice", "Decision", "Evidence", "Judged", "Point", "as_
 @public
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """A run's conclusion. Its mappings are by variant.
+    """A run's conclusion. The keys of all its mappings are the names of variants.
 
-    `recommended` has the variant to use, several if they tie, and none if none is shown to fit.
+    A variant *fits* if it carries the load within the p99 budget. `recommended` names the variant
+    to use, or several variants if they tie. It is empty if the run has not shown any variant to
+    fit.
 
-    `ruled_out` has each encrypted variant that failed, and each that works but lost to a better
-    one. `inconclusive` has those for which the run cannot tell. Mutual TLS is in neither if it fits
-    too and TLS is recommended.
+    `ruled_out` has the encrypted variants that failed, and also the encrypted variants that work
+    but lost to a better variant. `inconclusive` has the variants that the run could not judge. If
+    TLS is recommended and mutual TLS fits too, mutual TLS is in neither of these mappings.
 
-    `capacity` is empty unless the run asks how much load fits. `sustained_rate` is the rate to plan
-    with: the recommended variant met the budget there under sustained load.
+    `capacity` is empty unless the run looks for the highest load that fits, as `--rate auto` does.
+    `sustained_rate` is the rate to plan with. At that rate, the recommended variant met the budget
+    under sustained load.
 
-    In a cluster, `recommended` encrypts every hop if any such variant fits. `first_hop` is the
-    choice if the network behind the gateway is private: the cheapest variant that encrypts only the
-    first hop and fits. It is empty if the run cannot tell, or did not measure `gateway-tls`. That
-    variant is in none of `recommended`, `ruled_out` and `inconclusive` unless the run named it.
+    In a cluster, `recommended` names a variant that encrypts every hop, provided that such a
+    variant fits. If the network behind your gateway is private, read `first_hop` instead. That
+    field names the cheapest variant that fits and encrypts only the hop from the clients.
+    `first_hop` is empty if the run cannot tell, or did not measure the variant `gateway-tls`.
+    `gateway-tls` appears in `recommended`, `ruled_out` or `inconclusive` only if you asked for that
+    variant by name.
 
-    With `--sizes`, a variant is recommended only if it is at every size, and is ruled out if it
-    failed at any.
+    With `--sizes`, a variant is recommended only if it is recommended for every size. A variant
+    that failed at any size is ruled out.
     """
 
     recommended: tuple[str, ...]
