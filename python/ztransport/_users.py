@@ -30,7 +30,7 @@ PASSWORD_LENGTH_MAX = 4_096
 _PASSWORDS_MAX = 2
 
 users = typer.Typer(
-    no_args_is_help=True, help="The users and clients of an edge, and their passwords."
+    no_args_is_help=True, help="Manage an edge's users and clients, and their passwords."
 )
 
 _HASH = r"\$argon2id(\$v=\d+)?\$[mtp=,\d]+(\$[A-Za-z0-9+/]+){2}"
@@ -38,7 +38,7 @@ _HASH = r"\$argon2id(\$v=\d+)?\$[mtp=,\d]+(\$[A-Za-z0-9+/]+){2}"
 _logger = logging.getLogger("ztransport.edge")
 
 Name = Annotated[str, typer.Argument(help="A login name, or a client id of the token endpoint.")]
-File = Annotated[Path, typer.Argument(help="The file; `set` makes it.")]
+File = Annotated[Path, typer.Argument(help="The password file, which `users set` creates.")]
 
 
 def read(path: Path) -> dict[str, str]:
@@ -109,9 +109,10 @@ def hasher() -> _lazy_types.PasswordHasher:
 
 @users.command("set")
 def set_password(file: File, name: Name) -> None:
-    """Add NAME, or replace its passwords. Tokens that were issued for another password end.
+    """Add the user NAME, or replace that user's passwords.
 
-    It asks for the password. Without a terminal it reads the first line of standard input.
+    Tokens that the user obtained with another password stop working. The command prompts for the
+    password. Without a terminal, it reads the password from the first line of standard input.
     """
     if not name.isprintable() or files.is_comment(name) or ":" in name:
         raise ConfigurationError(
@@ -124,9 +125,10 @@ def set_password(file: File, name: Name) -> None:
 
 @users.command("add-secret")
 def add_secret(file: File, name: Name) -> None:
-    """Give NAME a second password or secret. Both work until `retire-secret`.
+    """Give NAME a second password or client secret.
 
-    It reads the password as `set` does.
+    Both passwords work until you run `retire-secret`. The command prompts for the password. Without
+    a terminal, it reads the password from the first line of standard input.
     """
     password = _ask_password(name)
     with _changing(file) as known:
@@ -141,7 +143,10 @@ def add_secret(file: File, name: Name) -> None:
 
 @users.command("retire-secret")
 def retire_secret(file: File, name: Name) -> None:
-    """Remove the older of NAME's two secrets, and so end the tokens that were issued for it."""
+    """Remove the older of NAME's two passwords or client secrets.
+
+    Tokens that were obtained with the removed secret stop working.
+    """
     with _changing(file) as known:
         if len(hashes := _hashes_of(file, known, name)) == 1:
             remedy = f"add another with {_command('add-secret', file, name)}"
@@ -172,7 +177,10 @@ def _hash(password: str, hashes: tuple[str, ...]) -> str:
 
 @users.command("remove")
 def remove(file: File, name: Name) -> None:
-    """Remove NAME: within two seconds an edge refuses its calls and ends its streams."""
+    """Remove the user NAME.
+
+    Within two seconds, a running edge refuses that user's calls and ends the user's streams.
+    """
     with _changing(file) as known:
         _hashes_of(file, known, name)
         del known[name]
@@ -180,7 +188,7 @@ def remove(file: File, name: Name) -> None:
 
 @users.command("list")
 def show(file: File) -> None:
-    """Print the names."""
+    """Print the names of all users and clients in FILE."""
     hasher()
     for name in read(file):
         typer.echo(name)

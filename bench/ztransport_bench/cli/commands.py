@@ -91,13 +91,13 @@ HELP_ALL = typer.Option(
 
 @app.callback()
 def _bench(_help_all: Annotated[bool, HELP_ALL] = False) -> None:
-    """Measure what plaintext, TLS in the process and TLS at a proxy cost."""
+    """Compare the costs of plaintext, TLS in the process and TLS at a proxy."""
 
 
 @app.command("run", cls=Command)
 @with_run_options
 def run_command(*, config: Path | None, check: bool, verbose: bool, **given: Any) -> None:
-    """Measure your workload or the presets. Repeat it to resume a stopped run."""
+    """Measure your workload or the presets. To resume a run, repeat its command."""
     from ztransport_bench.job import Job
 
     # A repeatable option that is not given arrives empty, and must not override the file.
@@ -169,7 +169,7 @@ def report_command(
     rejected_max: RejectedMax = None,
     check: Check = False,
 ) -> None:
-    """Print the result of a run, and rebuild its page."""
+    """Print the result of a run, and rebuild its HTML report."""
     run = record.open_run(directory)
     p99_s = None if p99 is None else budget(p99)
     share = None if rejected_max is None else quantities.share("--rejected-max", rejected_max)
@@ -208,14 +208,14 @@ def _report(
 
 @app.command("compare", cls=Command)
 def compare_command(
-    before: Annotated[Path, typer.Argument(metavar="A", help="The run to compare with.")],
-    after: Annotated[Path, typer.Argument(metavar="B", help="The new run.")],
+    before: Annotated[Path, typer.Argument(metavar="A", help="The folder of the earlier run.")],
+    after: Annotated[Path, typer.Argument(metavar="B", help="The folder of the new run.")],
     threshold: Annotated[
         str | None,
         option(
             "PERCENT",
-            "Exit with 1 if B is worse by more (default: 10, or no limit between different "
-            "machines).",
+            "Exit with 1 if B is worse than A by more than this (default: 10, or no limit if the "
+            "runs are from different machines).",
         ),
     ] = None,
     metric: Annotated[
@@ -225,12 +225,15 @@ def compare_command(
             "The metric to check: throughput (default), p50, p99 or cpu; repeatable.",
         ),
     ] = None,
-    html: Annotated[Path | None, option("FILE", "Also write the comparison as a page.")] = None,
+    html: Annotated[
+        Path | None, option("FILE", "Also write the comparison as an HTML page.")
+    ] = None,
 ) -> None:
     """Show two runs side by side, and fail on a regression.
 
-    The exit code is 1 for a regression or a broken variant, and 3 for a missing one. With
-    --threshold or --metric, it is also 3 whenever the runs cannot tell.
+    A run measures several TLS setups, called variants. The exit code is 1 if a variant has
+    regressed or is broken in B, and 3 if B lacks a variant of A. With --threshold or --metric, the
+    exit code is also 3 whenever the comparison is inconclusive.
     """
     a, b = map(evaluate, (record.open_run(before), record.open_run(after)))
     comparison = compare.of(difference.between(a, b, threshold, metric or ()))
@@ -246,7 +249,7 @@ def compare_command(
 
 @app.command("list")
 def list_command() -> None:
-    """List the profiles, variants, workloads and proxies."""
+    """List the profiles, TLS setups, workloads and proxies."""
     from ztransport_bench.cli import listing
 
     typer.echo(listing.text())
@@ -254,7 +257,7 @@ def list_command() -> None:
 
 @app.command("env")
 def env_command() -> None:
-    """Print the machine, versions and proxies as JSON."""
+    """Describe the machine, versions and proxies as JSON."""
     from ztransport_bench.cli import listing
 
     typer.echo(json.dumps(listing.surroundings(), indent=1))
@@ -262,7 +265,7 @@ def env_command() -> None:
 
 @app.command("doctor")
 def doctor_command() -> None:
-    """Check this machine for what would disturb a measurement."""
+    """Check this machine for sources of measurement noise."""
     from ztransport_bench.cli import doctor
 
     findings = doctor.examine()
@@ -273,7 +276,7 @@ def doctor_command() -> None:
 
 @app.command("wiretap")
 def wiretap_command() -> None:
-    """Tap each hop to a server, and show which can be read."""
+    """Record test traffic, and show which hops are encrypted."""
     from ztransport_bench import proxies
     from ztransport_bench.cli import wiretap
 

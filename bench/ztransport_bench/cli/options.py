@@ -45,7 +45,9 @@ Verbose = Annotated[
 Check = Annotated[
     bool,
     typer.Option(
-        "--check", help="Exit with 1 if the run fails, or 3 if unsure.", rich_help_panel=LOAD
+        "--check",
+        help="Exit with 1 if the run fails, or 3 if it cannot tell.",
+        rich_help_panel=LOAD,
     ),
 ]
 _Config = Annotated[Path | None, option("FILE", "TOML file with these options.", FILES)]

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
 HELP: Final = """
 
-Each option is also an environment variable (ZTRANSPORT_NODE_ID) and a key of --config (node_id),
-in that order of precedence. Times and sizes may have a unit: 250ms, 5s, 64MiB."""
+Each option is also an environment variable (ZTRANSPORT_NODE_ID) and a key in --config (node_id).
+Options override variables, which override files. Times and sizes may have units: 250ms, 64MiB."""
 
 
 class _TextCommand(GroupedCommand):

@@ -40,13 +40,20 @@ _logger = logging.getLogger("ztransport.edge")
 ENDPOINT: Final = under(
     "Token endpoint",
     Setting(
-        "token_endpoint", ADDRESS, "Issue OAuth tokens to the clients in --users at this address."
+        "token_endpoint",
+        ADDRESS,
+        "Listen at this address for the clients in --users, and issue OAuth tokens to them.",
     ),
-    Setting("token_endpoint_url", URL, "The endpoint's public URL, used as the iss claim."),
+    Setting(
+        "token_endpoint_url",
+        URL,
+        "The token endpoint's public URL, which becomes the iss claim of its tokens.",
+    ),
     Setting(
         "token_keys",
         FILE,
-        f"Signing keys, created if missing; default: {KEYS_FILE} next to the last --users.",
+        "File of the keys that sign the tokens, which the edge creates if it is missing. The "
+        f"default is {KEYS_FILE}, in the folder of the last --users file.",
     ),
     Setting("token_lifetime", SECONDS, "Lifetime of issued tokens, at most 1h.", 600.0),
     Setting("token_audience", NAME, "The aud claim of issued tokens.", "zeebe-api"),
@@ -57,16 +64,24 @@ PROVIDER: Final = under(
     Setting(
         "issuer",
         URL,
-        "Accept this provider's access tokens. For several, follow each with its own options, "
-        "ending with its --audience.",
+        "Accept the access tokens of this identity provider. For several providers, follow each "
+        "--issuer with its own options, and put its --audience last.",
     ),
-    Setting("audience", NAME, "Required aud claim.", many=True),
-    Setting("without_audience", FLAG, "Do not check aud; needs --required-claim.", False),
-    Setting("required_claim", PAIR, "A claim, and a value that it must have.", many=True),
+    Setting("audience", NAME, "The value that a token's aud claim must have.", many=True),
+    Setting(
+        "without_audience",
+        FLAG,
+        "Do not check the aud claim of tokens. You must then give --required-claim.",
+        False,
+    ),
+    Setting(
+        "required_claim", PAIR, "Accept only tokens whose claim NAME has this VALUE.", many=True
+    ),
     Setting(
         "token_type",
         NAME,
-        "Accepted typ header: at+jwt (includes Keycloak's), jwt, or none if it is absent.",
+        "Accept tokens with this typ header: at+jwt, jwt, or none for tokens without the header. "
+        "Keycloak's access tokens count as at+jwt.",
         ("at+jwt",),
         many=True,
     ),
@@ -80,7 +95,8 @@ PROVIDER: Final = under(
     Setting(
         "name_claim",
         CLAIM,
-        "Claim that names the caller; the first present wins.",
+        "Claim that holds the caller's name. If you list several, the edge uses the first claim "
+        "that the token has.",
         ("client_id", "azp", "sub"),
         many=True,
     ),
@@ -100,28 +116,60 @@ PROVIDER: Final = under(
     ),
     Setting("scopes_claim", CLAIM, "Claim with the token's scopes.", ("scope", "scp"), many=True),
     Setting(
-        "jwks_url", URL, "URL or file:PATH of the provider's keys; by default found by discovery."
+        "jwks_url",
+        URL,
+        "URL or file:PATH of the provider's public keys. By default, the edge finds the URL by "
+        "OpenID Connect discovery.",
     ),
-    Setting("issuer_trust", FILE, "CAs for the provider; by default the system's."),
-    Setting("issuer_allow_http", FLAG, "Fetch keys without TLS, on a trusted network.", False),
+    Setting(
+        "issuer_trust",
+        FILE,
+        "CAs that verify the provider's TLS certificate; by default the system's CAs.",
+    ),
+    Setting(
+        "issuer_allow_http",
+        FLAG,
+        "Allow fetching the provider's keys without TLS. Use this only on a trusted network.",
+        False,
+    ),
     Setting("issuer_timeout", SECONDS, "Timeout of requests to the provider.", 5.0),
 )
 
 DIRECTORY: Final = under(
     "LDAP",
     Setting("directory", URL, "Check passwords at this LDAP server."),
-    Setting("directory_trust", FILE, "CAs for the directory; by default the system's."),
+    Setting(
+        "directory_trust",
+        FILE,
+        "CAs that verify the LDAP server's certificate; by default the system's CAs.",
+    ),
     Setting("user_dn", DN, "Template of a user's DN, such as uid={name},ou=people,dc=example."),
-    Setting("user_base", DN, "Base DN of the user search, instead of --user-dn."),
-    Setting("user_filter", FILTER, "Filter of the user search.", "(uid={name})"),
-    Setting("name_attribute", NAME, "Attribute that names the caller; by default the login name."),
-    Setting("bind_dn", DN, "Account for searches; by default none."),
+    Setting(
+        "user_base",
+        DN,
+        "Search for users below this DN, instead of building their DN from --user-dn.",
+    ),
+    Setting(
+        "user_filter", FILTER, "LDAP filter that finds a user below --user-base.", "(uid={name})"
+    ),
+    Setting(
+        "name_attribute",
+        NAME,
+        "Attribute of the user's entry that holds the caller's name. By default, the name is the "
+        "login name.",
+    ),
+    Setting(
+        "bind_dn",
+        DN,
+        "DN of the account with which the edge searches the directory. Without this option, "
+        "the edge searches for users anonymously, and for groups as the user who logs in.",
+    ),
     Setting("bind_password", PASSWORD, "Password of --bind-dn: env:NAME or file:PATH."),
-    Setting("group_base", DN, "Base DN of the group search."),
+    Setting("group_base", DN, "Search for a user's groups below this DN."),
     Setting(
         "group_filter",
         FILTER,
-        "Filter of the group search.",
+        "LDAP filter that finds a user's groups below --group-base.",
         "(|(member={dn})(uniqueMember={dn})(memberUid={name}))",
     ),
     Setting("group_attribute", NAME, "Attribute with a group's name.", "cn"),
@@ -132,7 +180,12 @@ CALLERS: Final = (
         "Authentication",
         Setting("users", FILE, "Password file, made by `ztransport users`.", many=True),
         Setting("certificates", FLAG, "Identify callers by their client certificates.", False),
-        Setting("leeway", SECONDS, "Allowed clock skew for all tokens.", 30.0),
+        Setting(
+            "leeway",
+            SECONDS,
+            "Clock skew to tolerate when checking whether a token is valid yet or has expired.",
+            30.0,
+        ),
     ),
     *ENDPOINT,
     *(replace(setting, leader="issuer") for setting in PROVIDER),
@@ -142,12 +195,19 @@ CALLERS: Final = (
         Setting(
             "proxy",
             Kind("PEER"),
-            "Address, network or certificate name of a trusted proxy.",
+            "A proxy to trust, given by its IP address, its network or a name in its certificate.",
             many=True,
         ),
         Setting("proxy_identity", HEADER, "Header in which the proxy names the caller."),
-        Setting("proxy_certificate", HEADER, "Header with the client's certificate."),
-        Setting("proxy_address", HEADER, "Header with the client's address.", "x-forwarded-for"),
+        Setting(
+            "proxy_certificate", HEADER, "Header in which the proxy sends the client's certificate."
+        ),
+        Setting(
+            "proxy_address",
+            HEADER,
+            "Header in which the proxy sends the client's address.",
+            "x-forwarded-for",
+        ),
     ),
 )
 

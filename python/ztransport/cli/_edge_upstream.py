@@ -23,11 +23,27 @@ if TYPE_CHECKING:
     from ztransport.cli._settings import Settings
 
 _TLS: Final = (
-    Setting("upstream_trust", FILE, "CAs for upstreams, or system; by default --trust.", many=True),
-    Setting("upstream_certificate_chain", FILE, "The edge's client certificate for upstreams."),
-    Setting("upstream_private_key", FILE, "Private key for upstreams: PEM, DER or PKCS#12."),
     Setting(
-        "upstream_private_key_password", PASSWORD, "That key's password: env:NAME or file:PATH."
+        "upstream_trust",
+        FILE,
+        "CAs that verify the upstreams' certificates: a file, or `system`. By default, the edge "
+        "uses the CAs of --trust.",
+        many=True,
+    ),
+    Setting(
+        "upstream_certificate_chain",
+        FILE,
+        "The client certificate that the edge presents to upstreams.",
+    ),
+    Setting(
+        "upstream_private_key",
+        FILE,
+        "The private key of --upstream-certificate-chain: PEM, DER or PKCS#12.",
+    ),
+    Setting(
+        "upstream_private_key_password",
+        PASSWORD,
+        "The password of --upstream-private-key: env:NAME or file:PATH.",
     ),
     Setting("upstream_crl", FILE, "Certificate revocation list for upstreams.", many=True),
 )
@@ -39,19 +55,36 @@ _logger = logging.getLogger("ztransport")
 
 UPSTREAM: Final = under(
     "Upstreams",
-    Setting("upstream", ADDRESS, "gRPC server, such as Zeebe's gateway.", many=True),
+    Setting(
+        "upstream",
+        ADDRESS,
+        "A gRPC server to forward calls to, such as Zeebe's gateway.",
+        many=True,
+    ),
     *_TLS,
-    Setting("upstream_server_name", NAME, "The name in upstreams' certificates, if not the host."),
+    Setting(
+        "upstream_server_name",
+        NAME,
+        "The name to expect in the upstreams' certificates, if it differs from the host in "
+        "--upstream.",
+    ),
     Setting(
         "upstream_authorization",
         PASSWORD,
-        "The edge's own token or authorization header for upstreams: env:NAME or file:PATH.",
+        "A token, or a whole authorization header, with which the edge itself authenticates to "
+        "upstreams: env:NAME or file:PATH.",
     ),
-    Setting("forward_credentials", FLAG, "Forward clients' authorization header.", False),
+    Setting(
+        "forward_credentials",
+        FLAG,
+        "Forward each client's authorization header to the upstream.",
+        False,
+    ),
     Setting(
         "unary",
         Kind("METHOD"),
-        "Method that never streams, and so is cheaper to forward: Service/Method or Service/*.",
+        "Declare that a method never streams, so that the edge can forward its calls with less "
+        "CPU time. Write Service/Method or Service/*.",
         many=True,
     ),
 )

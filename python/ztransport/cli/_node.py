@@ -47,50 +47,71 @@ TLS: Final = under(
     Setting(
         "client_certificate_chain",
         FILE,
-        "Another certificate, for outgoing connections.",
+        "A separate certificate chain for outgoing connections; by default they use "
+        "--certificate-chain.",
         field="client_certificate_chain_path",
     ),
     Setting(
         "client_private_key",
         FILE,
-        "Private key for outgoing connections.",
+        "The private key of --client-certificate-chain.",
         field="client_private_key_path",
     ),
-    Setting("trust", FILE, "Trusted CAs: a file, chain or system.", ("chain",), many=True),
+    Setting(
+        "trust",
+        FILE,
+        "CAs to trust: a file, `system`, or `chain` for this node's own certificate chain.",
+        ("chain",),
+        many=True,
+    ),
     Setting(
         "client_auth",
         choice(*get_args(_security.ClientAuth)),
         "Whether clients need a certificate.",
         "none",
     ),
-    Setting("verify_hostname", FLAG, "Match the dialled name against the certificate.", True),
+    Setting(
+        "verify_hostname",
+        FLAG,
+        "Check that a server's certificate has the host name that this node dials.",
+        True,
+    ),
     Setting(
         "allowed_identity",
         Kind("PATTERN"),
-        "Admit only peers whose certificate has a matching name; !PATTERN denies.",
+        "Admit only peers whose certificate has a name that matches PATTERN. Write !PATTERN to "
+        "refuse the peers that match.",
         many=True,
         field="allowed_identities",
     ),
     Setting(
         "node_identity",
         PAIR,
-        "A node id, and the pattern that its certificate must match.",
+        "Let a peer use the node id NAME only if a name in its certificate matches the pattern "
+        "VALUE.",
         many=True,
         field="node_identities",
     ),
     Setting(
         "role_identity",
         PAIR,
-        "A role, and the pattern that its certificates must match.",
+        "Let a peer claim the role NAME only if a name in its certificate matches the pattern "
+        "VALUE.",
         many=True,
         field="role_identities",
     ),
-    Setting("profile", choice(*get_args(_security.Profile)), "Certificate policy.", "standard"),
+    Setting(
+        "profile",
+        choice(*get_args(_security.Profile)),
+        "The set of rules that certificates must meet.",
+        "standard",
+    ),
     Setting("crl", FILE, "Certificate revocation list.", many=True, field="crl_paths"),
     Setting(
         "accept",
         choice(*get_args(config.Accept)),
-        "Accept TLS, plaintext, or both (permissive).",
+        "Whether incoming connections must use TLS, must use plaintext, or may use either "
+        "(permissive).",
         "tls",
     ),
     Setting(
@@ -99,21 +120,29 @@ TLS: Final = under(
         "Use TLS or plaintext for outgoing connections.",
         "tls",
     ),
-    Setting("close_at_expiry", FLAG, "Replace a connection when its certificate expires.", False),
+    Setting(
+        "close_at_expiry", FLAG, "Replace a connection when the peer's certificate expires.", False
+    ),
     Setting("require_alpn", FLAG, "Refuse servers that do not negotiate ALPN.", True),
-    Setting("accept_absent_alpn", FLAG, "Accept clients without ALPN, such as scanners.", False),
+    Setting(
+        "accept_absent_alpn",
+        FLAG,
+        "Accept clients that offer no ALPN, such as TLS scanners.",
+        False,
+    ),
     Setting(
         "cipher_suite",
         NAME,
-        "TLS 1.3 cipher suite by IANA name, preferred first; by default all three.",
+        "Allow this TLS 1.3 cipher suite, given by its IANA name. List the preferred suite "
+        "first. By default, all three suites are allowed.",
         many=True,
         field="cipher_suites",
     ),
     Setting(
         "group",
         NAME,
-        "Allowed key exchange group; by default X25519MLKEM768, X25519 and secp256r1. A listener"
-        " prefers a post-quantum group, whatever the order.",
+        "Allow this key exchange group; by default X25519MLKEM768, X25519 and secp256r1. A "
+        "server prefers a post-quantum group, in whatever order you list the groups.",
         many=True,
         field="groups",
     ),

@@ -31,16 +31,21 @@ flight would trigger one.
 SERVER: Final = under(
     "Server",
     Setting("listen", ADDRESS, "Address to listen on; port 0 picks a free one.", "127.0.0.1:0"),
-    Setting("advertise", ADVERTISED, "Address that peers should dial; by default --listen."),
+    Setting(
+        "advertise",
+        ADVERTISED,
+        "Address at which peers should connect to this server; by default the address of --listen.",
+    ),
     Setting(
         "metrics",
         HOST_AND_PORT,
-        "Serve Prometheus metrics, /livez and /readyz here, over HTTP.",
+        "Serve Prometheus metrics and the health checks /livez and /readyz at this address, over "
+        "HTTP.",
     ),
     Setting(
         "drain_timeout",
         SECONDS,
-        "Time for running calls to finish at shutdown.",
+        "How long a shutdown waits for running calls to finish.",
         DRAIN_TIMEOUT_SECONDS,
     ),
     Setting("end_with_stdin", FLAG, "Shut down when standard input is closed.", False),
@@ -49,7 +54,12 @@ SERVER: Final = under(
 BROKERS: Final = under(
     "Brokers",
     Setting("broker", ADDRESS, "Address of a broker.", many=True, required=True, field="brokers"),
-    Setting("partitions", COUNT, "Number of partitions; must match the brokers'.", 1),
+    Setting(
+        "partitions",
+        COUNT,
+        "Number of partitions of each topic. It must be the same as at the brokers.",
+        1,
+    ),
 )
 
 

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 WORKERS: Final = Setting(
     "workers",
     COUNT,
-    "Processes that share the port. Each has its own --metrics port.",
+    "Number of worker processes, which share the port of --listen. Each worker serves metrics on "
+    "a separate port, counting up from --metrics.",
     1,
     heading="Server",
 )

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 HELP: Final = """
 
-TLS, cluster name, node id and partitions default to Zeebe's own settings: a YAML file as --config,
-and ZEEBE_* and CAMUNDA_* variables."""
+If you have settings for Zeebe, they supply the defaults for TLS, cluster name, node id and
+partitions. Give Zeebe's YAML file as --config, or set its ZEEBE_* and CAMUNDA_* variables."""
 
 DEFAULT_CLUSTER: Final = "zeebe-cluster"
 

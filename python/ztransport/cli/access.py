@@ -25,12 +25,17 @@ _UNSURE: Final = (
 def check(
     file: Annotated[Path, typer.Argument(help="File with the access rules.")],
     caller: Annotated[str, typer.Argument(help="A caller's name, or anonymous.")],
-    call: Annotated[str, typer.Argument(help="One of Zeebe's calls, or Service/Method.")],
-    resource: Annotated[str, typer.Argument(help="A job type, process or other resource.")] = "",
+    call: Annotated[
+        str, typer.Argument(help="A Zeebe call such as ActivateJobs, or Service/Method.")
+    ],
+    resource: Annotated[
+        str, typer.Argument(help="What a Zeebe call acts on, such as a job type or a process.")
+    ] = "",
     source: Annotated[
         str | None,
         typer.Option(
-            help="The caller's source: token, certificate, file, directory or proxy.",
+            help="Where the caller's name comes from: token, certificate, file, directory or "
+            "proxy.",
             rich_help_panel="Caller",
         ),
     ] = None,
@@ -40,7 +45,8 @@ def check(
     tenant: Annotated[
         str | None,
         typer.Option(
-            help="The call's tenant; default: <default>, if it carries one.", rich_help_panel="Call"
+            help="The call's tenant. For a call that has a tenant, the default is <default>.",
+            rich_help_panel="Call",
         ),
     ] = None,
     physical_tenant: Annotated[
@@ -57,7 +63,10 @@ def check(
         typer.Option(help="A scope of the caller's token.", rich_help_panel="Caller"),
     ] = None,
 ) -> None:
-    """Show whether CALLER may make CALL, and by which rule. The exit code is 1 if not."""
+    """Show whether CALLER may make CALL, and which rule allows it.
+
+    The exit code is 1 if the call is denied.
+    """
     # Imported here, so that the other commands start without loading the edge.
     from ztransport.edge import ANONYMOUS, Caller, Rule, _calls, zeebe
     from ztransport.edge._access import origins

@@ -28,12 +28,16 @@ audit = typer.Typer(no_args_is_help=True, help="Create signing keys and verify a
 def audit_key(
     file: Annotated[Path, typer.Argument(help="File of the private key.")],
     name: Annotated[
-        str | None, typer.Option(help="The edge's own name; default: the host name.")
+        str | None,
+        typer.Option(
+            help="Name of the edge that will sign with this key; by default the host name."
+        ),
     ] = None,
 ) -> None:
-    """Create a signing key for an audit log, and print its public verifier key.
+    """Create a signing key for an audit log, and print its verifier key.
 
-    If FILE exists, this only prints its verifier key.
+    The verifier key is public, and lets anybody check the log. If FILE already exists, the command
+    only prints the verifier key.
     """
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -59,20 +63,33 @@ def audit_verify(
         typer.Option(help="The verifier key that `ztransport audit key` printed, or a key file."),
     ],
     checkpoint: Annotated[
-        Path | None, typer.Option(help="A copy of a checkpoint that was kept elsewhere.")
+        Path | None,
+        typer.Option(
+            help="A copy of one of the log's .checkpoint files that you kept elsewhere. The log "
+            "must still match this copy."
+        ),
     ] = None,
     first_file: Annotated[
         int | None,
-        typer.Option(min=1, help="Oldest file that must exist; default with --checkpoint: 1."),
+        typer.Option(
+            min=1,
+            help="Number of the oldest log file that must still exist. With --checkpoint, the "
+            "default is 1.",
+        ),
     ] = None,
     worker: Annotated[
         int | None,
-        typer.Option(min=1, help="Worker that wrote the log; default: N of a folder worker-N."),
+        typer.Option(
+            min=1,
+            help="Number of the worker process that must have signed the log. For a folder named "
+            "worker-N, the default is N.",
+        ),
     ] = None,
 ) -> None:
-    """Verify that LOG, an audit log's folder or one of its files, is unmodified.
+    """Verify that an audit log has not been modified.
 
-    The exit code is 2 if it is not. The logs in its subfolders, as of --workers, are verified too.
+    The exit code is 2 if the log was modified. The command also verifies the logs in subfolders of
+    LOG, such as those that an edge with --workers writes.
     """
     from ztransport.edge.audit._signed_log import VerifierKey, logs_in, verify
 

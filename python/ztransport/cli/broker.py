@@ -59,35 +59,48 @@ TOPICS: Final = under(
     "Topics",
     Setting("partitions", COUNT, "Partitions of each topic.", 1),
     Setting("topics_max", COUNT, "Maximum number of topics.", 256),
-    Setting("queue_messages_max", COUNT, "Maximum messages queued per partition.", 131_072),
-    Setting("queue_bytes_max", BYTES, "Maximum bytes queued per partition.", 64 << 20),
+    Setting(
+        "queue_messages_max",
+        COUNT,
+        "Maximum number of messages in the queue of one partition.",
+        131_072,
+    ),
+    Setting(
+        "queue_bytes_max",
+        BYTES,
+        "Maximum total size of the messages in the queue of one partition.",
+        64 << 20,
+    ),
 )
 SUBSCRIBERS: Final = under(
     "Subscribers",
     Setting(
         "credit_timeout",
         SECONDS,
-        "Drop a subscriber that is behind and makes no progress for this long; by default"
-        " after 5s, and only while the queue is full.",
+        "Disconnect a subscriber that is behind and has made no progress for this long. By "
+        "default, the broker does so after 5s, but only while the queue is full.",
     ),
     Setting(
         "subscriber_hold",
         SECONDS,
-        "Make the publishers of a full queue wait this long for a disconnected subscriber, and"
-        " without limit for a declared one; 0 drops their messages instead.",
+        "How long a full queue refuses new messages rather than drop those that a disconnected "
+        "subscriber has not read. For a subscriber declared with --subscriber, there is no time "
+        "limit. With 0, the broker drops the unread messages of any disconnected subscriber as "
+        "soon as it needs the space.",
         SUBSCRIBER_HOLD_SECONDS,
     ),
     Setting(
         "subscriber_grace",
         SECONDS,
-        "Keep a disconnected subscriber's committed offset and unread messages for this long; by"
-        " default while there is space.",
+        "Keep a disconnected subscriber's committed offset and unread messages for at most this "
+        "long. By default, the broker keeps them as long as the queue has space.",
     ),
     Setting(
         "gateway",
         NAME,
-        "Node id or pattern of a gateway, which may subscribe for others; by default any peer"
-        " may, but none with --node-identity.",
+        "Let the gateway with this node id, or with an id that matches this pattern, subscribe "
+        "on behalf of other nodes. By default any peer may do so, unless you give "
+        "--node-identity: then no peer may.",
         many=True,
         field="gateways",
     ),
@@ -95,21 +108,25 @@ SUBSCRIBERS: Final = under(
 DECLARED: Final = _Declarations(
     "subscriber",
     Kind("TOPIC=NODE_ID", _declaration),
-    "Keep a topic's messages for this node id, or NODE_ID#NAME, from the first one on, even before"
-    " it connects.",
+    "Declare a subscriber, to keep the topic's messages for it even before it connects. Add "
+    "#NAME for a named subscription.",
     many=True,
     field="subscribers",
     heading="Subscribers",
 )
 ONE_WORKER: Final = Setting(
-    "workers", COUNT, "Must be 1: queues live in one process.", 1, heading="Server"
+    "workers",
+    COUNT,
+    "Must be 1, because a broker keeps its queues in the memory of a single process.",
+    1,
+    heading="Server",
 )
 
 _COMMON: Final = {*NODE_COMMON, "listen", "client_auth", "partitions", "subscriber"}
 
 
 async def _broker(settings: Settings) -> None:
-    """Run a broker that queues published messages for subscribers, in topics in memory."""
+    """Run a broker, which queues published messages in memory for subscribers."""
     if settings["workers"] != 1:
         raise ConfigurationError(
             "a broker cannot have --workers: each process would have its own queues. Run several"

@@ -17,13 +17,19 @@ from ztransport.gateway._server import RELAYS_MAX, WAITING_MAX
 GATEWAY: Final = under(
     "Brokers",
     *BROKERS,
-    Setting("waiting_max", COUNT, "Maximum requests waiting for one broker.", WAITING_MAX),
+    Setting(
+        "waiting_max",
+        COUNT,
+        "Maximum number of requests that may wait for one broker.",
+        WAITING_MAX,
+    ),
     Setting("relays_max", COUNT, "Maximum number of streams forwarded at once.", RELAYS_MAX),
     Setting(
         "gateway",
         NAME,
-        "Node id or pattern of an outer gateway, which may subscribe for others; by default any"
-        " peer may, but none with --node-identity.",
+        "Let another gateway in front of this one subscribe on behalf of other nodes. Give its "
+        "node id or a pattern. By default any peer may do so, unless you give --node-identity: "
+        "then no peer may.",
         many=True,
         field="gateways",
     ),

@@ -23,7 +23,12 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS
 
 REQUEST: Final = under(
     "Request",
-    Setting("timeout", SECONDS, "Time to connect and get the reply.", REQUEST_TIMEOUT_SECONDS),
+    Setting(
+        "timeout",
+        SECONDS,
+        "Time limit for connecting and getting the reply.",
+        REQUEST_TIMEOUT_SECONDS,
+    ),
     Setting("metadata", PAIR, "Metadata of the request.", many=True),
 )
 
@@ -36,7 +41,9 @@ async def _request(
     settings: Settings,
     address: Annotated[str, typer.Argument(help="HOST:PORT of the node.")],
     subject: Annotated[str, typer.Argument(help="Subject of the request.")],
-    payload: Annotated[str, typer.Argument(help="The message; - reads standard input.")] = "",
+    payload: Annotated[
+        str, typer.Argument(help="The message to send, or - to read it from standard input.")
+    ] = "",
 ) -> None:
     """Send one request and print its reply. The exit code is 1 if the call fails."""
     message = _stdin(settings["message_bytes_max"]) if payload == "-" else os.fsencode(payload)

@@ -47,12 +47,14 @@ def certs_init(
     folder: Folder,
     nodes: Annotated[
         list[str] | None,
-        typer.Argument(metavar="NODE=NAME[,NAME]...", help="The nodes and their names."),
+        typer.Argument(
+            metavar="NODE=NAME[,NAME]...", help="Each node, and the names for its certificate."
+        ),
     ] = None,
     name: Annotated[str, typer.Option(help="The CA's common name.")] = "cluster.local",
     days: Days = LEAF_DAYS,
 ) -> None:
-    """Create a CA, and a chain and key for each NODE.
+    """Create a CA, and a certificate chain and private key for each NODE.
 
     NAME is a host name, an IP address or a URI.
 
@@ -90,11 +92,14 @@ def certs_issue(
     node: Annotated[str, typer.Argument(help="Base name of the chain and key files.")],
     names: Annotated[list[str], typer.Argument(help="Host names, addresses and URIs.")],
     days: Days = LEAF_DAYS,
-    replace: Annotated[bool, typer.Option(help="Replace the node's chain and key.")] = False,
+    replace: Annotated[
+        bool, typer.Option(help="Overwrite the node's chain and key files if they exist.")
+    ] = False,
 ) -> None:
     """Issue a certificate with the CA in FOLDER.
 
-    It writes NODE.chain.pem and NODE.key.pem, for NAMES.
+    The certificate is valid for NAMES. The command writes it to NODE.chain.pem, and its private key
+    to NODE.key.pem.
     """
     from ztransport.certs import load_authority
 
@@ -149,7 +154,7 @@ def _print_paths(paths: tuple[Path, ...]) -> None:
 def certs_show(
     files: Annotated[list[Path], typer.Argument(help="Certificate files.")], as_json: Json = False
 ) -> None:
-    """Show every certificate of FILES."""
+    """Show every certificate in FILES."""
     from ztransport.certs import read_certificates
 
     shown = [_facts(path, found) for path in files for found in read_certificates(path)]
@@ -171,24 +176,30 @@ def _facts(path: Path, found: x509.Certificate) -> dict[str, str]:
 @tls.command("check")
 def tls_check_command(
     targets: Annotated[
-        list[str], typer.Argument(metavar="FILES | HOST:PORT", help="A chain and key, or a server.")
+        list[str],
+        typer.Argument(
+            metavar="FILES | HOST:PORT",
+            help="Certificate and key files, or the address of a server.",
+        ),
     ],
     profile: Annotated[
         str,
         typer.Option(
-            help="Policy: standard, strict, zeebe, spiffe or grpcio.",
+            help="The set of rules that certificates must meet: standard, strict, zeebe, spiffe "
+            "or grpcio.",
             rich_help_panel="Verification",
         ),
     ] = "standard",
     trust: Annotated[
         list[str] | None,
         typer.Option(
-            help="Trusted CAs: a file, chain (default) or system (default for servers).",
+            help="CAs to trust: a file, `system`, or `chain` for those in the checked chain. The "
+            "default is `chain` for files, and `system` for a server.",
             rich_help_panel="Verification",
         ),
     ] = None,
     password: Annotated[
-        str | None, typer.Option(help="env:NAME or file:PATH of the key's password.")
+        str | None, typer.Option(help="The key's password: env:NAME or file:PATH.")
     ] = None,
     verify_hostname: Annotated[
         bool, typer.Option(help="Verify the server's host name.", rich_help_panel="Verification")
@@ -202,15 +213,16 @@ def tls_check_command(
     allowed_identity: Annotated[
         list[str] | None,
         typer.Option(
-            help="Pattern for the certificate's names; !PATTERN denies; repeatable.",
+            help="Require a name in the certificate that matches this pattern, or refuse the "
+            "names that match !PATTERN; repeatable.",
             rich_help_panel="Verification",
         ),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Check a chain and key, or the server at HOST:PORT.
+    """Check a certificate chain and its key, or the server at HOST:PORT.
 
-    The exit code is 1 if it finds an error.
+    The exit code is 1 if the check finds an error.
     """
     from ztransport.cli import tls_check
 

@@ -19,10 +19,14 @@ tokens = typer.Typer(
 
 
 @tokens.command("create")
-def create(file: Annotated[Path, typer.Argument(help="The edge's --token-keys.")]) -> None:
-    """Create signing keys for edges that share them or cannot write files; print the key id.
+def create(
+    file: Annotated[Path, typer.Argument(help="The file that the edge gets as --token-keys.")],
+) -> None:
+    """Create a file of signing keys, and print the key's id.
 
-    If FILE exists, this only prints the id of the current signing key.
+    An edge creates this file itself. Use this command if several edges share the keys, or if an
+    edge cannot write files. If FILE already exists, the command only prints the id of the current
+    signing key.
     """
     from ztransport.edge.token_endpoint import keys  # here, to keep other commands fast
 
@@ -33,17 +37,28 @@ def create(file: Annotated[Path, typer.Argument(help="The edge's --token-keys.")
 
 @tokens.command("rotate")
 def rotate(
-    file: Annotated[Path, typer.Argument(help="The edge's --token-keys.")],
+    file: Annotated[Path, typer.Argument(help="The file that the edge gets as --token-keys.")],
     *,
     after: Annotated[
         str,
-        typer.Option(metavar="SECONDS", help="Time for the file to reach all edges; 2s, 5m."),
+        typer.Option(
+            metavar="SECONDS",
+            help="How long to wait before the new key starts to sign, such as 5m. Copy the file "
+            "to all edges in that time.",
+        ),
     ] = "2s",
     revoke: Annotated[
-        bool, typer.Option("--revoke", help="Drop the old keys now, which revokes their tokens.")
+        bool,
+        typer.Option(
+            "--revoke",
+            help="Remove the old keys at once, which revokes the tokens that they have signed.",
+        ),
     ] = False,
 ) -> None:
-    """Add a signing key and print its id. Tokens of the old key stay valid until they expire."""
+    """Add a signing key and print its id.
+
+    Tokens that the old key has signed stay valid until they expire.
+    """
     from ztransport.edge.token_endpoint import keys  # here, to keep other commands fast
 
     try:
