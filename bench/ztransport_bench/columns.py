@@ -44,7 +44,7 @@ _RESULT_KEYS = {
 
 @public
 class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
-    """A run's windows as numpy columns of equal length, by column name.
+    """A table with one row for each measurement window. Each column is a numpy array.
 
     The columns `block`, `round`, `order` and `generation` give a window's position in the run. A
     generation lasts from one start of the processes to the next. `variant`, `workload`, `load`,

@@ -212,8 +212,8 @@ async def no_handler(seen):
         shop.handle("buy", hang)
         peer = await web.connect(shop.address)
         with seen.raises(zt.NoHandler):
-            await peer.request("by", b"")
-        await peer.send("by", b"")
+            await peer.request("order", b"")
+        await peer.send("order", b"")
         await seen.logged("dropped")
 
 

@@ -40,7 +40,10 @@ def check(
         ),
     ] = None,
     issuer: Annotated[
-        str, typer.Option(help="The issuer of the caller's token.", rich_help_panel="Caller")
+        str,
+        typer.Option(
+            help="Assume that the caller's token has this issuer.", rich_help_panel="Caller"
+        ),
     ] = "",
     tenant: Annotated[
         str | None,
@@ -53,14 +56,18 @@ def check(
         str, typer.Option(help="The call's camunda-physical-tenant header.", rich_help_panel="Call")
     ] = "default",
     group: Annotated[
-        list[str] | None, typer.Option(help="A group of the caller.", rich_help_panel="Caller")
+        list[str] | None,
+        typer.Option(help="Assume that the caller is in this group.", rich_help_panel="Caller"),
     ] = None,
     role: Annotated[
-        list[str] | None, typer.Option(help="A role of the caller.", rich_help_panel="Caller")
+        list[str] | None,
+        typer.Option(help="Assume that the caller has this role.", rich_help_panel="Caller"),
     ] = None,
     scope: Annotated[
         list[str] | None,
-        typer.Option(help="A scope of the caller's token.", rich_help_panel="Caller"),
+        typer.Option(
+            help="Assume that the caller's token has this scope.", rich_help_panel="Caller"
+        ),
     ] = None,
 ) -> None:
     """Show whether CALLER may make CALL, and which rule allows it.

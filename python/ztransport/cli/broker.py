@@ -57,7 +57,7 @@ class _Declarations(Setting):
 
 TOPICS: Final = under(
     "Topics",
-    Setting("partitions", COUNT, "Partitions of each topic.", 1),
+    Setting("partitions", COUNT, "Number of partitions of each topic.", 1),
     Setting("topics_max", COUNT, "Maximum number of topics.", 256),
     Setting(
         "queue_messages_max",
