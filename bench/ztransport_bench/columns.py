@@ -47,20 +47,22 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
     """A table with one row for each measurement window. Each column is a numpy array.
 
     The columns `block`, `round`, `order` and `generation` give a window's position in the run. A
-    generation lasts from one start of the processes to the next. `variant`, `workload`, `load`,
-    `rate_asked` and `in_flight` say what the window measured.
+    new generation begins each time that the run restarts the measured processes. `variant`,
+    `workload`, `load`, `rate_asked` and `in_flight` say what the window measured.
 
     The measurements are `count`, `sent`, `rejected`, `bytes`, `seconds`, `throughput` (in messages
     a second), `cores`, `steal_share` and `generator_busy_share`. `cpu_us` and `cpu_us_<role>` are
     CPU times per message. The percentiles have names such as `response_p50_us` and
-    `send_delay_p999_us`. `server_memory_bytes` is read only once in each block. An unknown number
-    is NaN, such as a percentile for which there are too few samples.
+    `send_delay_p999_us`. In each block, `server_memory_bytes` is read only after a variant's first
+    window at a load. An unknown number is NaN, such as a percentile for which there are too few
+    samples.
 
-    Four columns are flags. `valid` marks the valid windows, and `counts` marks the windows that the
-    summary uses. `unbroken` marks the sustained load that ends a run, and `staircase` marks the
-    steps of the search for a variant's capacity.
+    Four columns are flags. `valid` marks the windows in which the run found no fault, such as a
+    disturbance by other programs. `counts` marks the windows that the summary uses. `unbroken`
+    marks the sustained load that ends a run, and `staircase` marks the steps of the search for a
+    variant's capacity.
 
-    The attribute `run.windows` has the windows in the form in which the record stores them.
+    The attribute `run.windows` has the raw windows, as they are stored in the run's folder.
     """
 
     def __init__(self, result: Result, columns: Mapping[str, Column] | None = None) -> None:
@@ -87,7 +89,7 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
 
     @property
     def rate(self) -> float | None:
-        """The offered rate at which the summary compares costs: your `--rate`, if you gave one."""
+        """The message rate at which the summary compares variants: `--rate`, if you gave it."""
         stated = self._result.sweep.stated
         return stated.rate if stated else None
 

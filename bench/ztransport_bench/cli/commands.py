@@ -214,8 +214,8 @@ def compare_command(
         str | None,
         option(
             "PERCENT",
-            "Exit with 1 if B is worse than A by more than this (default: 10, or no limit if the "
-            "runs are from different machines).",
+            "Exit with 1 if B is worse than A by more than this percentage (default: 10, or no "
+            "limit if the runs are from different machines).",
         ),
     ] = None,
     metric: Annotated[
@@ -232,8 +232,8 @@ def compare_command(
     """Show two runs side by side, and fail on a regression.
 
     A run measures several TLS setups, called variants. The exit code is 1 if a variant has
-    regressed or is broken in B, and 3 if B lacks a variant of A. With --threshold or --metric, the
-    exit code is also 3 whenever the comparison is inconclusive.
+    regressed or is broken in B, and 3 if B lacks a variant or a figure that A has. With --threshold
+    or --metric, the exit code is also 3 whenever the comparison is inconclusive.
     """
     a, b = map(evaluate, (record.open_run(before), record.open_run(after)))
     comparison = compare.of(difference.between(a, b, threshold, metric or ()))

@@ -46,7 +46,7 @@ Check = Annotated[
     bool,
     typer.Option(
         "--check",
-        help="Exit with 1 if the run fails, or 3 if it cannot tell.",
+        help="Exit with 1 if the run fails, or 3 if inconclusive.",
         rich_help_panel=LOAD,
     ),
 ]

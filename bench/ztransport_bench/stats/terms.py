@@ -61,9 +61,10 @@ BY_SIZE = "depends on the size"
 @public
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """A `cause`, such as "overloaded" or "p99", and the `figures` that show it.
+    """Why a variant is ruled out or inconclusive: a `cause`, and the `figures` that support it.
 
-    Latencies are in µs, rates in messages per second, and shares from 0 to 1.
+    The cause is a name such as "overloaded" or "p99". In `figures`, latencies are in µs, rates are
+    in messages per second, and shares range from 0 to 1.
     """
 
     cause: str

@@ -23,16 +23,18 @@ class Capacity:
 
     Use the capacity to compare variants. It does not promise a p99 under sustained load.
 
-    `rate` is the capacity in messages per second, or None if the variant passed at no rate.
-    `share` is that rate divided by the capacity of plaintext, or of the first target.
+    `rate` is the capacity in messages per second, or None if the variant did not meet the budget at
+    any of the rates that the run tried. `share` is the variant's capacity divided by the capacity
+    of plaintext, or of the first target.
 
     `share_low` and `share_high` are the bounds of the share. With `--rate auto`, they are the 95 %
-    confidence interval. With a list of rates, they allow for each true capacity lying anywhere
-    between the highest rate that passed and the next rate. If the run cannot give a share or a
-    bound, that field is None.
+    confidence interval. With a list of rates, a true capacity may lie anywhere between the highest
+    rate that met the budget and the next higher rate in the list. The bounds are then the lowest
+    and the highest share that those ranges allow. If the run cannot give a share or a bound, that
+    field is None.
 
-    If you judge a run of `--rate auto` against a budget other than the run's own, `rate` is only a
-    lower bound, and `share` is None.
+    If you measure with `--rate auto`, and later evaluate the run with a different `--p99`, `rate`
+    is only a lower bound of the capacity, and `share` is None.
     """
 
     rate: float | None

@@ -23,16 +23,16 @@ class Decision:
     """A run's conclusion. The keys of all its mappings are the names of variants.
 
     A variant *fits* if it carries the load within the p99 budget. `recommended` names the variant
-    to use, or several variants if they tie. It is empty if the run has not shown any variant to
-    fit.
+    to use, or several variants if they tie. `recommended` is empty if the run could not show that
+    any variant fits.
 
     `ruled_out` has the encrypted variants that failed, and also the encrypted variants that work
     but lost to a better variant. `inconclusive` has the variants that the run could not judge. If
     TLS is recommended and mutual TLS fits too, mutual TLS is in neither of these mappings.
 
     `capacity` is empty unless the run looks for the highest load that fits, as `--rate auto` does.
-    `sustained_rate` is the rate to plan with. At that rate, the recommended variant met the budget
-    under sustained load.
+    `sustained_rate` is the message rate with which you should plan your deployment. At that rate,
+    the recommended variant met the budget under sustained load.
 
     In a cluster, `recommended` names a variant that encrypts every hop, provided that such a
     variant fits. If the network behind your gateway is private, read `first_hop` instead. That

@@ -14,15 +14,36 @@ if TYPE_CHECKING:
     from ztransport._core.node import Node
 
 GAUGES: Final = {
-    "members": ("Members of the cluster, this one included and observers not", ("state",)),
+    "members": (
+        "Members of the cluster, including this member. Observers are not counted",
+        ("state",),
+    ),
     "member_health": ("This member's local health score: 0 is healthy, 8 the worst", ()),
-    "member_expelled": ("1 if this node's membership has ended against its will", ()),
-    "key_epoch": ("The epoch of this member's newest cluster key", ()),
-    "key_rotation_running": ("1 while this member still holds the old cluster key", ()),
-    "key_rotation_laggards": ("Members that lack the new cluster key or have another", ()),
+    "member_expelled": (
+        (
+            "1 if this node has lost its membership without asking to leave, for example because "
+            "another member has the same name"
+        ),
+        (),
+    ),
+    "key_epoch": ("The epoch (sequence number) of this member's newest cluster key", ()),
+    "key_rotation_running": (
+        "1 during a key rotation, while this member still holds the old cluster key",
+        (),
+    ),
+    "key_rotation_laggards": (
+        (
+            "Members that block a key rotation, because they lack the new cluster key or were "
+            "given a different new key"
+        ),
+        (),
+    ),
 }
 COUNTERS: Final = {
-    "member_events": ("Other members that joined, were suspected, failed or left", ("kind",)),
+    "member_events": (
+        "Times that another member joined, was suspected of having failed, failed or left",
+        ("kind",),
+    ),
     "key_rotations": ("Key rotations that have finished on this member", ()),
     "gossip_dropped": ("Gossip messages dropped, by reason", ("reason",)),
 }

@@ -29,8 +29,9 @@ if TYPE_CHECKING:
 
 HELP: Final = """
 
-Each option is also an environment variable (ZTRANSPORT_NODE_ID) and a key in --config (node_id).
-Options override variables, which override files. Times and sizes may have units: 250ms, 64MiB."""
+Each option is also an environment variable and a key in the --config file: for example, --node-id
+is ZTRANSPORT_NODE_ID and node_id. Options override variables, which override files. Times and sizes
+accept units: 250ms, 64MiB."""
 
 
 class _TextCommand(GroupedCommand):

@@ -42,7 +42,8 @@ ENDPOINT: Final = under(
     Setting(
         "token_endpoint",
         ADDRESS,
-        "Listen at this address for the clients in --users, and issue OAuth tokens to them.",
+        "Serve a token endpoint at this address, which issues OAuth tokens to the clients that "
+        "the --users files list.",
     ),
     Setting(
         "token_endpoint_url",
@@ -52,7 +53,7 @@ ENDPOINT: Final = under(
     Setting(
         "token_keys",
         FILE,
-        "File of the keys that sign the tokens, which the edge creates if it is missing. The "
+        "File of the keys that sign the tokens. The edge creates the file if it is missing. The "
         f"default is {KEYS_FILE}, in the folder of the last --users file.",
     ),
     Setting("token_lifetime", SECONDS, "Lifetime of issued tokens, at most 1h.", 600.0),
@@ -64,8 +65,8 @@ PROVIDER: Final = under(
     Setting(
         "issuer",
         URL,
-        "Accept the access tokens of this identity provider. For several providers, follow each "
-        "--issuer with its own options, and put its --audience last.",
+        "Accept the access tokens of this identity provider. For several providers, write each "
+        "provider's options after its --issuer, with --audience last.",
     ),
     Setting("audience", NAME, "The value that a token's aud claim must have.", many=True),
     Setting(
@@ -161,8 +162,9 @@ DIRECTORY: Final = under(
     Setting(
         "bind_dn",
         DN,
-        "DN of the account with which the edge searches the directory. Without this option, "
-        "the edge searches for users anonymously, and for groups as the user who logs in.",
+        "DN of the account with which the edge searches the directory. Without this option, the "
+        "edge searches for users anonymously, and searches for groups with the account of the "
+        "user who logs in.",
     ),
     Setting("bind_password", PASSWORD, "Password of --bind-dn: env:NAME or file:PATH."),
     Setting("group_base", DN, "Search for a user's groups below this DN."),

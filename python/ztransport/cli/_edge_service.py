@@ -22,13 +22,16 @@ if TYPE_CHECKING:
 Sample: TypeAlias = tuple[str, tuple[str, ...], float]
 
 METRICS: Final = {
-    "ready": ("1 while the edge is ready for calls, and `/readyz` is 200", ()),
+    "ready": ("1 while the edge is ready for calls, and `/readyz` answers with status 200", ()),
     "upstream_up": (
-        "1 while an upstream is reachable and healthy. If none is, they may still get calls",
+        (
+            "1 while an upstream is reachable and healthy. If no upstream is healthy, the edge "
+            "may still forward calls to unhealthy upstreams"
+        ),
         ("upstream",),
     ),
     "upstream_token_expiry_timestamp_seconds": (
-        "When the token of `--upstream-authorization` expires, if it is a JWT",
+        "When the token of `--upstream-authorization` expires, if that token is a JWT",
         (),
     ),
     "certificate_expiry_timestamp_seconds": (
@@ -39,32 +42,34 @@ METRICS: Final = {
     "audit_failures_total": ("Attempts to write or sign the audit log that failed", ()),
     "audit_lines_dropped_total": (
         (
-            "Audit lines that could not be written (`lost`), refused calls without a line "
-            "(`omitted`), and lines missing from the copy (`stdout`)"
+            "Audit lines that the edge could not write (`lost`), lines for refused calls that it "
+            "left out to save disk space (`omitted`), and lines that it could not copy to "
+            "standard output (`stdout`)"
         ),
         ("reason",),
     ),
     "token_requests_total": ("Requests to the token endpoint, by HTTP status", ("status",)),
     "key_fetches_total": (
-        "Fetches of a provider's keys that are `done` or have `failed`",
+        "Attempts to fetch an identity provider's public keys, by result: `done` or `failed`",
         ("issuer", "result"),
     ),
     "directory_checks_total": (
         (
-            "Checks of passwords and settings at the LDAP directory that are `done` or have "
-            "`failed`. A wrong password counts as `done`"
+            "Checks of passwords and of the edge's LDAP settings at the directory, by result: "
+            "`done` or `failed`. A check that finds a wrong password counts as `done`"
         ),
         ("directory", "result"),
     ),
     "file_reloads_total": (
         (
-            "Reloads of the rules, users, token keys and upstream token that are `done` or have "
-            "`failed`. Certificates are counted with the reloads of TLS"
+            "Reloads of the files with the access rules, users, token keys and upstream token, by "
+            "result: `done` or `failed`. Reloads of certificates are counted in "
+            "`ztransport_tls_reloads_total` instead"
         ),
         ("file", "result"),
     ),
     "file_reload_failing": (
-        "1 while a file cannot be loaded, and older content is in force",
+        "1 while the edge cannot reload a file, and keeps using the file's earlier content",
         ("file",),
     ),
 }

@@ -47,8 +47,8 @@ TLS: Final = under(
     Setting(
         "client_certificate_chain",
         FILE,
-        "A separate certificate chain for outgoing connections; by default they use "
-        "--certificate-chain.",
+        "A separate certificate chain for outgoing connections. By default, outgoing connections "
+        "use --certificate-chain.",
         field="client_certificate_chain_path",
     ),
     Setting(
@@ -73,7 +73,7 @@ TLS: Final = under(
     Setting(
         "verify_hostname",
         FLAG,
-        "Check that a server's certificate has the host name that this node dials.",
+        "Check that a server's certificate has the host name to which this node connects.",
         True,
     ),
     Setting(
@@ -133,8 +133,8 @@ TLS: Final = under(
     Setting(
         "cipher_suite",
         NAME,
-        "Allow this TLS 1.3 cipher suite, given by its IANA name. List the preferred suite "
-        "first. By default, all three suites are allowed.",
+        "Allow this TLS 1.3 cipher suite, given by its IANA name. List the preferred suite first. "
+        "By default, all three supported suites are allowed.",
         many=True,
         field="cipher_suites",
     ),

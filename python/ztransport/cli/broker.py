@@ -78,15 +78,16 @@ SUBSCRIBERS: Final = under(
         "credit_timeout",
         SECONDS,
         "Disconnect a subscriber that is behind and has made no progress for this long. By "
-        "default, the broker does so after 5s, but only while the queue is full.",
+        "default, the broker disconnects the subscriber after 5s, but only while the queue is "
+        "full.",
     ),
     Setting(
         "subscriber_hold",
         SECONDS,
-        "How long a full queue refuses new messages rather than drop those that a disconnected "
-        "subscriber has not read. For a subscriber declared with --subscriber, there is no time "
-        "limit. With 0, the broker drops the unread messages of any disconnected subscriber as "
-        "soon as it needs the space.",
+        "How long a full queue refuses new messages rather than drop the messages that a "
+        "disconnected subscriber has not read. For a subscriber declared with --subscriber, there "
+        "is no time limit. With 0, the broker drops the unread messages of any disconnected "
+        "subscriber as soon as it needs the space.",
         SUBSCRIBER_HOLD_SECONDS,
     ),
     Setting(
@@ -98,9 +99,10 @@ SUBSCRIBERS: Final = under(
     Setting(
         "gateway",
         NAME,
-        "Let the gateway with this node id, or with an id that matches this pattern, subscribe "
-        "on behalf of other nodes. By default any peer may do so, unless you give "
-        "--node-identity: then no peer may.",
+        "Let the gateway with this node id, or with an id that matches this pattern, subscribe on "
+        "behalf of other nodes. Without this option, every peer may subscribe on behalf of other "
+        "nodes. But if you give --node-identity, only the gateways that you list here have that "
+        "right.",
         many=True,
         field="gateways",
     ),

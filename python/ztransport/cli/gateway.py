@@ -28,8 +28,9 @@ GATEWAY: Final = under(
         "gateway",
         NAME,
         "Let another gateway in front of this one subscribe on behalf of other nodes. Give its "
-        "node id or a pattern. By default any peer may do so, unless you give --node-identity: "
-        "then no peer may.",
+        "node id or a pattern. Without this option, every peer may subscribe on behalf of other "
+        "nodes. But if you give --node-identity, only the gateways that you list here have that "
+        "right.",
         many=True,
         field="gateways",
     ),

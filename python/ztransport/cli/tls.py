@@ -213,8 +213,8 @@ def tls_check_command(
     allowed_identity: Annotated[
         list[str] | None,
         typer.Option(
-            help="Require a name in the certificate that matches this pattern, or refuse the "
-            "names that match !PATTERN; repeatable.",
+            help="Accept the certificate only if one of its names matches this pattern. Write "
+            "!PATTERN to refuse a certificate that has a matching name. Repeatable.",
             rich_help_panel="Verification",
         ),
     ] = None,
