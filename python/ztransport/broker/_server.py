@@ -386,7 +386,8 @@ async def open_broker(
     ``topics`` declares, until it connects.
 
     ``gateways`` lists the node ids that may subscribe in the name of others, or patterns such as
-    ``"gate-*"``. By default any peer may, but none if ``tls`` has ``node_identities``.
+    ``"gate-*"``. Without ``gateways``, every peer may subscribe in the name of others. But if
+    ``tls`` has ``node_identities``, only the listed gateways have that right.
     """
     hooks.require_trio()
     if credit_timeout is not None and not credit_timeout >= 0:

@@ -85,9 +85,9 @@ SUBSCRIBERS: Final = under(
         "subscriber_hold",
         SECONDS,
         "How long a full queue refuses new messages rather than drop the messages that a "
-        "disconnected subscriber has not read. For a subscriber declared with --subscriber, there "
-        "is no time limit. With 0, the broker drops the unread messages of any disconnected "
-        "subscriber as soon as it needs the space.",
+        "disconnected subscriber has not read. There is no time limit for a subscriber that is "
+        "declared with --subscriber and has read the queue before. With 0, the broker drops the "
+        "unread messages of any disconnected subscriber as soon as it needs the space.",
         SUBSCRIBER_HOLD_SECONDS,
     ),
     Setting(

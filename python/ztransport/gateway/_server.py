@@ -572,8 +572,8 @@ async def open_gateway(
     error.
 
     ``gateways`` lists the node ids of outer gateways, which may subscribe in the name of others, or
-    patterns such as ``"gate-*"``. By default any peer may, but none if ``tls`` has
-    ``node_identities``.
+    patterns such as ``"gate-*"``. Without ``gateways``, every peer may subscribe in the name of
+    others. But if ``tls`` has ``node_identities``, only the listed gateways have that right.
     """
     limits = limits or zt.Limits()
     open_node = partial(
