@@ -150,6 +150,8 @@ def main(given: list[str]) -> None:
     if options.run and stored["missing"]:
         return
     print(table.table(stored))
+    if not curves.plotted_experiments(stored):
+        return
     picture = path.with_suffix(".svg")
     if options.run or not picture.exists():
         curves.draw(stored, picture)

@@ -79,14 +79,25 @@ def _bytes(axes: Axes, simulation: record.Record) -> None:
     axes.legend(fontsize=7, loc="lower right")
 
 
-def draw(found: record.Record, picture: Path) -> None:
-    """Plot dissemination, failure detection, false deaths and idle traffic side by side.
+_PANELS = {
+    "dissemination": _dissemination,
+    "detection": _detection,
+    "starved": _false_deaths,
+    "idle": _bytes,
+}
 
-    The file's suffix selects the format.
-    """
-    panels = (_dissemination, _detection, _false_deaths, _bytes)
+
+def plotted_experiments(found: record.Record) -> list[str]:
+    """List the record's experiments that `draw` has a panel for."""
+    return [experiment for experiment in _PANELS if select(found, experiment)]
+
+
+def draw(found: record.Record, picture: Path) -> None:
+    """Plot the `plotted_experiments` side by side. The file's suffix selects the format."""
+    panels = [_PANELS[experiment] for experiment in plotted_experiments(found)]
     width, height = PANEL_INCHES
-    figure, axes = plt.subplots(1, len(panels), figsize=(width * len(panels), height))
+    size = (width * len(panels), height)
+    figure, (axes,) = plt.subplots(1, len(panels), figsize=size, squeeze=False)
     for panel, place in zip(panels, axes, strict=True):
         panel(place, found)
         place.spines[["top", "right"]].set_visible(False)

@@ -5,7 +5,10 @@ from __future__ import annotations
 import math
 from typing import Any
 
+import pytest
+
 from comparisons.sim import plan, table
+from comparisons.sim.__main__ import main
 from comparisons.sim.overview import overview
 from comparisons.sim.reference import reference
 from tests.support.tree import ROOT
@@ -103,3 +106,12 @@ def test_the_codecs_recorded_times_are_plain_figures_without_a_target() -> None:
     timed = [row for row in table._codec(found) if row.found.endswith((" ns", " ms"))]
     assert len(timed) > len(table.CODEC_TIMINGS)
     assert {(row.bar, row.holds) for row in timed} == {("", None)}
+
+
+@pytest.mark.parametrize(("experiment", "has_chart"), [("codec", False), ("idle", True)])
+def test_a_record_of_a_single_experiment_is_shown(experiment, has_chart, tmp_path, capsys) -> None:
+    found = record.read(next((ROOT / file.KEPT).glob("gossip-sim-*.json")))
+    record.write(path := tmp_path / "sim.json", found | {"cells": table.select(found, experiment)})
+    main(["--record", str(path)])
+    assert "10,000" in capsys.readouterr().out
+    assert path.with_suffix(".svg").exists() == has_chart
