@@ -6,9 +6,8 @@ first mark names. A record must be of a clean commit, and have enough blocks for
 whose check failed says so.
 A default run may have at most 10 % disturbed windows. The runs in the folder extra beside it whose
 names begin with second-processor or arm are compared with it.
-A run of several rates or sizes, of gRPC alone, of what the costs consist of, or whose name begins
-with memory, replaces only its own section. So does a comparison of only the workloads of brokers,
-the gateway, blocking calls, the codec or handlers, or with one request for each wake-up.
+A run of several rates or sizes, of gRPC alone, or whose name begins with memory, replaces only its
+own section.
 """
 
 from __future__ import annotations
@@ -23,16 +22,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from comparisons import commands
-from comparisons.contenders import protocol as works
 from comparisons.contenders import published, tables
 from comparisons.membership import table as membership_table
 from comparisons.sim import overview as sim_overview
 from comparisons.zeebe import table as zeebe_table
 from publish import (
     answers,
-    breakdown,
     connection_memory,
     curve,
+    gossip,
     publishable,
     readme,
     results,
@@ -86,15 +84,16 @@ LADDER_CHARTS = {
 COSTS_TITLE = "The CPU time and latency that TLS adds in the process and at proxies"
 CONTENDERS_TITLE = "Rates of ztransport and other Python transports in four workloads"
 _PARTS = {
-    "brokers": (published.brokers, [work for work, _ in published.BROKERS if work != works.FANOUT]),
-    "gateway": (published.gateway, works.BEHIND_LEAF),
-    "blocking": (published.blocking, works.WITH_REPLICAS),
-    "codec": (published.codec, works.DATAGRAMS),
-    "http": (published.http, (works.QUERY_CALLERS, works.QUERY_LONE)),
-    "handlers": (published.handlers, (*works.IN_BATCHES, *works.WAITING)),
-    "wakeups": (published.wakeups, works.WAKING),
+    "http": published.http,
+    "wakeups": published.wakeups,
+    "brokers": published.brokers,
+    "gateway": published.gateway,
+    "blocking": published.blocking,
+    "blocking_pubsub": published.blocking_pubsub,
+    "codec": published.codec,
+    "handlers": published.handlers,
 }
-"""The sections that a partial record of the contenders can replace, and the workloads of each."""
+"""The further tables of the contenders' record, by the names of their marks."""
 
 
 def section(record: Path, result: Result) -> str:
@@ -122,18 +121,11 @@ def grpc(record: Path, summary: Summary) -> str:
 
 
 def _of_own_run(name: str, record: Path, summary: Summary, paragraphs: Sequence[str]) -> str:
-    """Build a section whose run may be of another release and machine than the rest of the page."""
+    """Build a section that has a run of its own, and ends with that run's origin."""
     manifest = summary.manifest
     processor = f"The run used one {conditions.processor(manifest['environment'])}."
     origin = " ".join([processor, results.origin(summary), *results.proxies(summary)])
-    return _paragraphs(name, record, [results.release_note(manifest), *paragraphs, origin])
-
-
-def _of_comparison(
-    name: str, record: Path, comparison: records.Record, paragraphs: Sequence[str]
-) -> str:
-    """Build a comparison's section, which begins with the release that it measured."""
-    return _paragraphs(name, record, [results.release_note(comparison), *paragraphs])
+    return _paragraphs(name, record, [*paragraphs, origin])
 
 
 def grpc_chart(summary: Summary) -> str | None:
@@ -167,7 +159,7 @@ def ratios(record: Path) -> str:
     current = tables.samples_of({"cells": comparison["cells"], "cells_before": guided})
     builds = tables.ratios(current, ("profile-guided", "plain build")) if guided else ""
     parts = [published.transports(current), builds, f"{_origin_of_contenders(comparison)} {hint}"]
-    return _of_comparison("ratios", record, comparison, parts)
+    return _paragraphs("ratios", record, parts)
 
 
 def _origin_of_contenders(comparison: records.Record) -> str:
@@ -177,29 +169,16 @@ def _origin_of_contenders(comparison: records.Record) -> str:
     )
 
 
-def _parts_of_contenders(record: Path, comparison: records.Record) -> Iterator[tuple[Path, str]]:
-    """Yield each section whose workloads the record has.
-
-    Each names its processor. A record's whole origin stands only once: below its ratios, or else in
-    its first section.
-    """
+def _sections_of_contenders(record: Path, comparison: records.Record) -> list[tuple[Path, str]]:
     samples = tables.samples_of(comparison)
-    environment = comparison["environment"]
-    brief = f"Measured at commit {environment['commit'][:7]}, on {environment['cpu_model']}."
-    origin = _origin_of_contenders(comparison) if _is_partial(comparison) else brief
-    for name, (table, workloads) in _PARTS.items():
-        if any(cell.work in workloads for cell in samples):
-            yield COMPARISONS, _of_comparison(name, record, comparison, [table(samples), origin])
-            origin = brief
-    if any(cell.work == works.VIEW for cell in samples):
-        yield README, _marked("speed", record, [readme.blocking_requests(comparison)], "")
-
-
-def _is_partial(comparison: records.Record) -> bool:
-    workloads_in_parts = {works.FANOUT, works.ASYNC, *works.THROUGH_GATEWAY}
-    for _, workloads in _PARTS.values():
-        workloads_in_parts.update(workloads)
-    return all(cell["work"] in workloads_in_parts for cell in comparison["cells"])
+    chart = f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})"
+    texts = [
+        _paragraphs("contenders", record, [chart, readme.rates_without_polling(comparison)]),
+        ratios(record),
+        *(_paragraphs(name, record, [table(samples)]) for name, table in _PARTS.items()),
+    ]
+    speed = _marked("speed", record, [readme.blocking_requests(comparison)], "")
+    return [*((COMPARISONS, text) for text in texts), (README, speed)]
 
 
 def _guided_cells(comparison: records.Record) -> list[dict[str, Any]]:
@@ -245,28 +224,23 @@ def _sections_of_comparison(record: Path, comparison: records.Record) -> list[tu
         return [_stored_table(record, comparison, name) for name in comparison["tables"]]
     origin = f"Measured {readme.machine(comparison)}."
     match comparison["kind"]:
-        case "contenders" if _is_partial(comparison):
-            return list(_parts_of_contenders(record, comparison))
         case "contenders":
-            chart = f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})"
-            caption = readme.rates_without_polling(comparison)
-            return [
-                (COMPARISONS, _of_comparison("contenders", record, comparison, [chart, caption])),
-                (COMPARISONS, ratios(record)),
-                *_parts_of_contenders(record, comparison),
-            ]
+            return _sections_of_contenders(record, comparison)
         case "zeebe":
             publishable.check_zeebe(record, comparison)
             begin = f"<!-- {zeebe_table.MARK} begin -->"
             end = f"<!-- {zeebe_table.MARK} end -->"
             table = "\n".join([begin, zeebe_table.overview(comparison), end])
-            return [(COMPARISONS, _of_comparison("zeebe", record, comparison, [table, origin]))]
+            return [(COMPARISONS, _paragraphs("zeebe", record, [table, origin]))]
         case "membership":
             parts = [membership_table.overview(comparison), origin]
-            return [(COMPARISONS, _of_comparison("membership", record, comparison, parts))]
+            return [(COMPARISONS, _paragraphs("membership", record, parts))]
         case "gossip-sim":
             parts = [sim_overview.overview(comparison), origin]
-            return [(COMPARISONS, _of_comparison("simulation", record, comparison, parts))]
+            return [
+                (COMPARISONS, _paragraphs("simulation", record, parts)),
+                (PAGE, _paragraphs("gossip", record, gossip.paragraphs(comparison))),
+            ]
     raise SystemExit(f"no page shows a record of the kind {comparison['kind']!r}")
 
 
@@ -281,7 +255,7 @@ def _stored_table(record: Path, comparison: records.Record, name: str) -> tuple[
     parts = [comparison["tables"][name], *_failed_checks(comparison, name), origin]
     for page in sorted(Path("docs").rglob("*.md")):
         if f"<!-- {name}: " in page.read_text(encoding="utf-8"):
-            return page, _of_comparison(name, record, comparison, [" ".join(parts)])
+            return page, _paragraphs(name, record, [" ".join(parts)])
     raise SystemExit(f"no page in docs has the mark '<!-- {name}: RECORD -->' to write behind")
 
 
@@ -319,9 +293,6 @@ def _sections_of_run(record: Path, result: Result) -> list[tuple[Path, str]]:
         advice, *rest = curve.paragraphs(result)
         parts = [advice, f"![{_SIZES_TITLE}]({_SIZES_CHART.name})", *rest]
         return [(PAGE, _of_own_run("sizes", record, summary, parts))]
-    if breakdown.is_breakdown(summary):
-        text = breakdown.sentences(summary)
-        return [(PAGE, _of_own_run("breakdown", record, summary, [text]))]
     if _is_ladder(summary):
         from ztransport_bench.report.charts.plots import MARKS, STEPS
 
@@ -367,8 +338,6 @@ def _shown(summary: Summary) -> list[Scene]:
     """List the results behind a run's tables. Of several rates, only the lowest must be valid."""
     if sizes := size_groups.sweeps_by_size(summary):
         return curve.scenes(sizes)
-    if breakdown.is_breakdown(summary):
-        return breakdown.scenes(summary)
     main = main_sweep(summary)
     if _is_ladder(summary):
         return [main.rates[0]] if main.rates else []
@@ -403,7 +372,7 @@ def _charts_of_run(summary: Summary) -> Iterator[tuple[Path, str]]:
         return
     if chart := grpc_chart(summary):
         yield GRPC_CHART, chart
-    if _is_only_grpc(summary) or breakdown.is_breakdown(summary):
+    if _is_only_grpc(summary):
         return
     figure = plots.added(sweep) or plots.overview(summary) or plots.throughput(sweep)
     yield COSTS_CHART, _svg(figure, "costs", COSTS_TITLE)
@@ -461,7 +430,7 @@ def _publish_comparison(record: Path) -> None:
     for page, written in sections(record):
         _write(page, written)
     comparison = records.read(record)
-    if comparison["kind"] == "contenders" and not _is_partial(comparison):
+    if comparison["kind"] == "contenders":
         from comparisons.contenders import figure
 
         figure.draw(comparison, CONTENDERS_CHART)

@@ -65,19 +65,18 @@ def release_of(record: str) -> str:
     return results.release(json.loads(stored.read_text(encoding="utf-8")))
 
 
-def test_the_readme_shows_only_figures_of_this_release():
-    cited = MARK.findall(TEXTS[update_docs.README])
-    assert len(cited) >= 2
-    assert {name: release_of(name) for name in cited} == dict.fromkeys(
-        cited, ztransport.__version__
-    )
+def test_every_published_figure_is_of_this_release():
+    """The table of other processors reads further records, and names their releases."""
+    assert MARK.findall(TEXTS[update_docs.README])
+    assert MARK.findall(TEXTS[update_docs.PAGE])
+    releases = {record: release_of(record) for record in RECORDS}
+    assert releases == dict.fromkeys(RECORDS, ztransport.__version__)
 
 
-def test_the_figures_of_another_release_begin_by_naming_it():
-    for page, text in TEXTS.items():
-        for record, first_line in re.findall(MARK.pattern + r"\n(.*)", text):
-            if not Path(record).name.startswith("brief-"):
-                assert f"ztransport {release_of(record)}." in first_line, (page, record)
+@pytest.mark.parametrize("page", [update_docs.README, update_docs.PAGE], ids=str)
+def test_no_measured_time_or_rate_is_written_by_hand(page):
+    by_hand = re.sub(r"(?s)<!-- (\w+): .*?<!-- end of \1 -->", "", TEXTS[page])
+    assert re.findall(r"\d ?(?:µs|ns|times)\b|\d/s\b|±\d", by_hand) == []
 
 
 @pytest.mark.parametrize(
@@ -223,8 +222,7 @@ def test_a_table_stored_in_a_record_replaces_only_the_text_between_its_marks(
     page.write_text("before\n<!-- cost: old.json -->\n| 2 |\n<!-- end of cost -->\nafter\n")
     update_docs.main(["new.json"])
     head, _, tail = page.read_text().partition(" Measured at commit ")
-    release = f"These figures were measured with ztransport {ztransport.__version__}."
-    assert head == f"before\n<!-- cost: new.json -->\n{release}\n\n{tables['cost']}"
+    assert head == f"before\n<!-- cost: new.json -->\n{tables['cost']}"
     assert re.match(r".* with Python \S+ \(.*buil.*\)\. ", tail)
     assert tail.endswith("To measure again, run `measure`.\n<!-- end of cost -->\nafter\n")
 

@@ -39,15 +39,10 @@ TRANSPORTS = {
     (works.SPREAD, CROSS): "256 connections, a core for each side",
     (works.PARTS, CROSS): "arrays of 100 MB",
 }
-UNMATCHED = {
-    key: "one-way messages, unlike receivers" if key[0] == works.EACH else title
-    for key, title in TRANSPORTS.items()
-    if key[0] != works.ITERATED
-}
-"""The rows of a record in which ztransport and its rivals received in different ways."""
 BROKERS = {
     (works.STREAMED, CROSS): "bursts on a stream",
     (works.CONFIRMED, CROSS): "bursts of confirmed messages",
+    (works.PARTITIONED, CROSS): "the same through `pubsub`, with 16 partitions",
     (works.LONE, CROSS): "one message at a time",
     (works.LONE, SLEEP): 'one message at a time, `idle="sleep"`',
     (works.SPACED, CROSS): "messages 1 ms apart",
@@ -86,8 +81,6 @@ TASK_RIVALS = {
     "uvloop, against bare aiofastnet": (UVLOOP, AIOFASTNET),
     "uvloop, against equal work": (UVLOOP, RPC),
 }
-LATER = frozenset({RPC, *HTTP, TRIO + SAFE, UVLOOP + SAFE})
-"""The contenders that older records lack. A table then leaves out their row or column."""
 MEASURES: dict[rounds.Figure, str] = {
     rounds.rate: "second",
     rounds.per_cpu_second: "CPU second",
@@ -98,7 +91,7 @@ MEASURES: dict[rounds.Figure, str] = {
 def transports(samples: Samples) -> str:
     """Tabulate ztransport's ratios to the best other transport, with a column for each loop."""
     rows = []
-    for key, title in (TRANSPORTS if tables.has_matching_receivers(samples) else UNMATCHED).items():
+    for key, title in TRANSPORTS.items():
         trio, uvloop = _find_comparisons(key, (TRIO, UVLOOP))
         ratios = [_ratio(samples, comparison) for comparison in (trio, uvloop)]
         rows.append([title, _rival(samples, trio), MEASURES[trio.figure], *ratios])
@@ -107,11 +100,6 @@ def transports(samples: Samples) -> str:
 
 
 def _remarks(samples: Samples) -> Iterator[str]:
-    if not tables.has_matching_receivers(samples):
-        yield (
-            "**In this record, the one-way figures compare unlike receivers,** here and above: "
-            "ztransport used `async for`, and aiofastnet a callback, which is cheaper."
-        )
     requests = _ratio(samples, *_find_comparisons((works.PING, CROSS), [SYNC]))
     one_way = _ratio(samples, *_find_comparisons((works.EACH, CROSS), [SYNC]))
     yield (
@@ -154,8 +142,7 @@ def wakeups(samples: Samples) -> str:
 
     titles = {work: handler for work, (handler, _) in tables.WAKING.items()}
     rows = [
-        [WAKING_SERVERS[name], *(micros(name, work) for work in titles)]
-        for name in _names_to_show(samples, WAKING_SERVERS)
+        [WAKING_SERVERS[name], *(micros(name, work) for work in titles)] for name in WAKING_SERVERS
     ]
     times = table(["Server CPU µs per request", *titles.values()], rows)
     with_tasks = {work: title for work, title in titles.items() if work != works.WAKE}
@@ -198,6 +185,11 @@ def blocking(samples: Samples) -> str:
     return table(["Call", "pyzmq ÷ ours"], _rows_of(samples, SYNC, tables.BLOCKING))
 
 
+def blocking_pubsub(samples: Samples) -> str:
+    """Tabulate the CPU time of nats-py with JetStream, divided by that of `pubsub.sync`."""
+    return table(["Call", "nats-py ÷ ours"], _rows_of(samples, SYNC, tables.BLOCKING_PUBSUB))
+
+
 def codec(samples: Samples) -> str:
     """Tabulate the CPU time of msgspec and cryptography for each datagram, divided by ours."""
     return table(["Datagram", "Rival ÷ ours"], _rows_of(samples, CODEC, tables.DATAGRAMS))
@@ -212,15 +204,11 @@ def _rows_of(samples: Samples, contender: str, titles: Mapping[str, str]) -> lis
 
 def handlers(samples: Samples) -> str:
     """Tabulate what each kind of handler costs, also in safe mode, and compare those that wait."""
-    names = _names_to_show(samples, MODES)
     rows = [
-        [title, *(tables.cpu_micros(samples.get(Cell(name, work), []), side) for name in names)]
+        [title, *(tables.cpu_micros(samples[Cell(name, work)], side) for name in MODES)]
         for (work, side), title in HANDLERS.items()
     ]
-    costs = table(["CPU µs per request", *(MODES[name] for name in names)], rows)
-    if not any(cell.work in works.WAITING for cell in samples):
-        lack = "This record does not compare waiting handlers with a rival; a new run does."
-        return f"{costs}\n\n{lack}"
+    costs = table(["CPU µs per request", *MODES.values()], rows)
     return f"{costs}\n\n{_against_tasks(samples, 'A handler that', tables.WAITING)}"
 
 
@@ -232,19 +220,12 @@ def _against_tasks(samples: Samples, header: str, titles: Mapping[str, str]) -> 
         base = samples[Cell(rival, work)]
         return tables.ratio_text(rounds.ratio(over, base, rounds.per_server_second))
 
-    pairs = {
-        title: pair for title, pair in TASK_RIVALS.items() if _names_to_show(samples, pair[1:])
-    }
     rows = [
-        [title, *(gain(*pair, work) for pair in pairs.values())] for work, title in titles.items()
+        [title, *(gain(*pair, work) for pair in TASK_RIVALS.values())]
+        for work, title in titles.items()
     ]
     lead = "The next table divides the rival's CPU time by ours, so ztransport is ahead above 1."
-    return f"{lead}\n\n{table([header, *pairs], rows)}"
-
-
-def _names_to_show(samples: Samples, names: Iterable[str]) -> list[str]:
-    missing = LATER - {cell.contender for cell in samples}
-    return [name for name in names if name not in missing]
+    return f"{lead}\n\n{table([header, *TASK_RIVALS], rows)}"
 
 
 def _find_comparisons(key: tuple[str, str], contenders: Iterable[str]) -> Sequence[Comparison]:

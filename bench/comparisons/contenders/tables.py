@@ -229,14 +229,6 @@ def samples_of(record: Record) -> Samples:
     return rounds.loaded(record["cells"], Cell) | before
 
 
-def has_matching_receivers(samples: Samples) -> bool:
-    """Whether ztransport received one-way messages in a callback, as its rivals did.
-
-    In a record without the workload for ``async for``, it used that in all one-way workloads.
-    """
-    return any(cell.work == works.ITERATED for cell in samples)
-
-
 def speeds(samples: Samples) -> str:
     """Tabulate each contender's rate in the workloads of `COLUMNS`, with the best in bold."""
     names = [name for name in CONTENDERS if any(Cell(name, work) in samples for work in COLUMNS)]

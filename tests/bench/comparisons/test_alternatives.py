@@ -6,13 +6,11 @@ import socket
 import psutil
 import pytest
 
-from comparisons.contenders import plan, protocol, published, rounds
+from comparisons.contenders import plan, protocol, published
 from comparisons.contenders.__main__ import ENVIRONMENT
 from comparisons.contenders.processes import TLS, Cell, open_stage
 from comparisons.contenders.protocol import Sample
-from publish import update_docs
 from tests.support.tree import ROOT
-from ztransport_bench import record
 
 WORKS = (*protocol.AGAINST_HTTP, *protocol.IN_BATCHES, *protocol.WAITING, *protocol.WAKING)
 
@@ -83,13 +81,3 @@ def test_safe_mode_stands_beside_the_default_for_servers_and_for_a_client():
     assert table[0].endswith("| Trio | Trio, safe mode | uvloop | uvloop, safe mode |")
     assert "| `def` | 10 | 30 | 10 | 10 |" in table
     assert "| a client with 64 callers | 5.0 | 5.0 | 5.0 | 8.0 |" in table
-
-
-def test_a_record_of_only_handlers_gives_only_their_sections_and_each_names_its_processor(tmp_path):
-    found = record.read(next((ROOT / "bench/records").glob("contenders-[0-9]*.json")))
-    record.write(path := tmp_path / "new.json", found | {"cells": rounds.stored(measured({}))})
-    sections = update_docs.sections(path)
-    names = [re.match(r"<!-- (\w+)", text)[1] for _, text in sections]
-    tables = [text for page, text in sections if page == update_docs.COMPARISONS]
-    assert names == ["http", "handlers", "wakeups"]
-    assert [found["environment"]["cpu_model"] in text for text in tables] == [True] * 3

@@ -176,10 +176,9 @@ def test_spaced_messages_are_compared_only_by_cpu_time(work: str) -> None:
     assert "1 ms apart | nats-server, per server CPU second | 0.50 " in row
 
 
-def default_run(without: tuple[str, ...] = ()) -> tables.Samples:
+def default_run() -> tables.Samples:
     """Return the samples of a default run in which all transports are equally fast."""
-    works = [work for work in plan.DEFAULT_WORKS if work not in without]
-    cells = plan.cells([*plan.OURS, *plan.PEERS, *plan.BASELINES], works)
+    cells = plan.cells([*plan.OURS, *plan.PEERS, *plan.BASELINES], plan.DEFAULT_WORKS)
     return samples({cell: [100] for cell in cells if cell.security == "tls"})
 
 
@@ -223,16 +222,14 @@ def test_one_way_messages_are_compared_between_receivers_of_the_same_kind() -> N
     table = without_intervals(published.transports(default_run() | samples(rivals)))
     assert "| one-way messages, to a callback | aiofastnet | second | 0.50 | 0.50 |" in table
     assert "| one-way messages, to `async for` | aiofastnet | second | 2.0 | 2.0 |" in table
-    assert "unlike" not in table
 
 
-def test_the_pages_say_what_a_record_without_matching_receivers_and_waiting_handlers_lacks() -> (
-    None
-):
-    found = default_run(without=(ITERATED, *WAITING))
-    assert "the one-way figures compare unlike receivers" in published.transports(found)
-    assert "to a callback" not in published.transports(found)
-    assert "does not compare waiting handlers" in published.handlers(found)
+def test_the_blocking_publisher_and_the_topic_of_16_partitions_are_compared_with_jetstream():
+    rivals = {Cell("nats", "sync-publish"): [25], Cell("nats", PARTITIONED): [50]}
+    found = default_run() | samples(rivals)
+    assert "| `pubsub.sync.publish` | 4.0 |" in without_intervals(published.blocking_pubsub(found))
+    brokers = without_intervals(published.brokers(found))
+    assert "16 partitions | NATS JetStream | 2.0 | 2.0 |" in brokers
 
 
 def test_a_checkout_without_pubsub_is_left_out_of_only_the_workloads_that_need_it(tmp_path) -> None:

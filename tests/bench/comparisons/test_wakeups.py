@@ -1,23 +1,22 @@
 """The comparison with one request for each wake-up: its load, its servers and its tables."""
 
 import re
-import shutil
-from pathlib import Path
 
 import pytest
 
-from comparisons.contenders import plan, published, rounds, waiting, waking
+from comparisons.contenders import plan, published, waiting, waking
 from comparisons.contenders.__main__ import ENVIRONMENT
 from comparisons.contenders.processes import Cell, open_stage
-from comparisons.contenders.protocol import WAKE, WAKE_ASYNC, WAKE_TIMER, WAKING, Config, Sample
+from comparisons.contenders.protocol import WAKE, WAKE_ASYNC, WAKE_TIMER, Config, Sample
 from publish import update_docs
 from tests.support.tree import ROOT
 from ztransport_bench import record
 
+OTHERS = {"aiofastnet-rpc": 60, "uvicorn": 70, "aiohttp": 95}
 MICROS = {
     WAKE: {"zt-trio": 20, "zt-uvloop": 10, "picows": 30, "aiofastnet": 16},
-    WAKE_ASYNC: {"zt-trio": 40, "zt-uvloop": 20, "aiofastnet": 28, "trio-tasks": 80},
-    WAKE_TIMER: {"zt-trio": 60, "zt-uvloop": 30, "aiofastnet": 36, "trio-tasks": 90},
+    WAKE_ASYNC: {"zt-trio": 40, "zt-uvloop": 20, "aiofastnet": 28, "trio-tasks": 80} | OTHERS,
+    WAKE_TIMER: {"zt-trio": 60, "zt-uvloop": 30, "aiofastnet": 36, "trio-tasks": 90} | OTHERS,
 }
 SAMPLES = {
     Cell(name, work): [Sample(1000, 0, 1.0, client_cpu_s=0.5, server_cpu_s=micros / 1000)]
@@ -43,7 +42,7 @@ async def test_requests_use_64_connections_in_turn_with_a_pause_after_each():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("contender", [*MICROS[WAKE_TIMER], "aiofastnet-rpc", *plan.HTTP])
+@pytest.mark.parametrize("contender", MICROS[WAKE_TIMER])
 def test_the_sleeping_handler_of_each_server_delays_its_reply(contender):
     if plan.version_of(contender, ROOT / ENVIRONMENT) is None:
         pytest.skip("`make compare NAME=contenders` installs it")
@@ -60,53 +59,22 @@ def test_the_tables_show_server_cpu_time_and_each_loop_against_its_rivals():
         "| **ztransport** on uvloop | 10 | 20 | 30 |",
         "| picows | 30 | – | – |",
         "| aiofastnet, bare | 16 | 28 | 36 |",
+        "| aiofastnet, equal work | – | 60 | 60 |",
+        "| uvicorn | – | 70 | 70 |",
+        "| aiohttp | – | 95 | 95 |",
         "| Trio's streams | – | 80 | 90 |",
     ]
     assert ratios == [
-        "| `async def` that never waits | 2.0 | 1.4 |",
-        "| `async def` that sleeps for 1 ms | 1.5 | 1.2 |",
+        "| `async def` that never waits | 2.0 | 1.4 | 3.0 |",
+        "| `async def` that sleeps for 1 ms | 1.5 | 1.2 | 2.0 |",
     ]
-
-
-def write_record(folder, samples, *, is_whole):
-    """Write a record of `samples`; if `is_whole`, with the published run's other workloads."""
-    found = record.read(next((ROOT / "bench/records").glob("contenders-[0-9]*.json")))
-    others = [cell for cell in found["cells"] if is_whole and cell["work"] not in WAKING]
-    record.write(path := folder / "new.json", found | {"cells": others + rounds.stored(samples)})
-    return path
-
-
-def test_a_record_of_only_this_load_replaces_only_its_section(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    (page := update_docs.COMPARISONS).parent.mkdir(parents=True)
-    shutil.copy(ROOT / page, page)
-    update_docs.main([str(write_record(Path(), SAMPLES, is_whole=False))])
-    section = re.compile("<!-- wakeups: .*<!-- end of wakeups -->", re.DOTALL)
-    before, after = (one.read_text(encoding="utf-8") for one in (ROOT / page, page))
-    assert published.wakeups(SAMPLES) in section.search(after)[0]
-    assert section.split(after) == section.split(before)
-    assert list(page.parent.iterdir()) == [page]
-
-
-@pytest.mark.slow
-def test_a_whole_record_has_the_section_only_if_it_measured_this_load(tmp_path):
-    old = update_docs.sections(write_record(tmp_path, {}, is_whole=True))
-    *same, (_, added) = update_docs.sections(write_record(tmp_path, SAMPLES, is_whole=True))
-    assert [text.partition(":")[0] for _, text in same] == [
-        text.partition(":")[0] for _, text in old
-    ]
-    assert published.wakeups(SAMPLES) in added
-
-
-def test_a_record_of_only_brokers_gives_only_their_section_with_its_origin(tmp_path):
-    ours, theirs = (SAMPLES[Cell(name, "wake")] for name in ("zt-trio", "picows"))
-    found = {Cell("zt-trio", "pubsub-spaced"): ours, Cell("nats", "pubsub-spaced"): theirs}
-    ((_, text),) = update_docs.sections(write_record(tmp_path, found, is_whole=False))
-    assert re.search(r"confirmed messages 1 ms apart +\| NATS JetStream +\| +1\.5", text)
-    assert "Measured at commit" in text
 
 
 def test_a_record_that_lacks_a_rival_is_not_published(tmp_path):
-    samples = {cell: found for cell, found in SAMPLES.items() if cell.contender != "picows"}
+    found = record.read(next((ROOT / "bench/records").glob("contenders-[0-9]*.json")))
+    cells = [
+        cell for cell in found["cells"] if (cell["contender"], cell["work"]) != ("picows", WAKE)
+    ]
+    record.write(path := tmp_path / "new.json", found | {"cells": cells})
     with pytest.raises(SystemExit, match=r"lacks .*picows"):
-        update_docs.sections(write_record(tmp_path, samples, is_whole=False))
+        update_docs.sections(path)

@@ -250,6 +250,7 @@ def test_the_results_page_states_the_cpu_of_a_proxy_as_a_multiple_of_in_process_
     run.manifest["scenario"]["grpc"] = ["grpc-128"]
     summary = statistics.summarise(run)
     section = update_docs.grpc(run.path, summary)
-    assert "at nginx 6.0 times as much (6.0 to 6.0), at the edge 10 times as much (" in section
+    assert "With TLS at nginx, a call takes 6.0 times as much (6.0 to 6.0)." in section
+    assert "With TLS at the edge, a call takes 10 times as much (" in section
     assert re.search(r"\| TLS at the edge .* -92 % ", section)
     assert "TLS at the edge: " in update_docs.grpc_chart(summary)

@@ -92,19 +92,19 @@ def _describe_matches(sweep: Sweep, matches: Iterator[_Match]) -> list[str]:
 
 def of_grpc(scene: Scene) -> str:
     """Compare the server-side CPU per gRPC call for TLS in the process and in front of it."""
-    clauses = []
+    ratios = []
     for comparison in scene.find(st.HEADLINE, st.SERVER_CPU):
-        place = words.way(comparison.over).removeprefix("TLS ")
+        way = words.way(comparison.over)
         times, low, high = words.supported_interval(comparison.ratio, digits_max=2)
         is_difference = comparison.finding == intervals.DIFFERENCE
         bounds = f"{low} to {high}" if is_difference else comparison.finding
-        clauses.append(f"{place} {times} times as much ({bounds})")
+        ratios.append(f"With {way}, a call takes {times} times as much ({bounds}).")
     in_process = scene.of(st.TLS)
-    if not clauses or in_process is None or in_process.server_cpu_us is None:
+    if not ratios or in_process is None or in_process.server_cpu_us is None:
         return ""
     return (
         f"With TLS in the process, a call takes {words.supported(in_process.server_cpu_us)} µs of "
-        f"CPU on the server's side; with TLS {', '.join(clauses)}."
+        f"CPU time on the server's side. {' '.join(ratios)}"
     )
 
 
