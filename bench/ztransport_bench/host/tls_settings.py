@@ -28,7 +28,11 @@ __all__ = [
 
 VERSION = "TLSv1.3"
 CIPHER_SUITE = "TLS_AES_128_GCM_SHA256"
-CIPHERS = {"aes-gcm": CIPHER_SUITE, "chacha20": "TLS_CHACHA20_POLY1305_SHA256"}
+CIPHERS = {
+    "aes-gcm": CIPHER_SUITE,
+    "aes-256-gcm": "TLS_AES_256_GCM_SHA384",
+    "chacha20": "TLS_CHACHA20_POLY1305_SHA256",
+}
 GROUP = "X25519"
 ALPN = "zt/1"
 NEGOTIATED = {"version": VERSION, "cipher_suite": CIPHER_SUITE, "group": GROUP}

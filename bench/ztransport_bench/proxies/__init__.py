@@ -1,8 +1,8 @@
 """Finds, configures, starts and stops the real proxies that variants put in the path.
 
 For a fair comparison each uses TLS 1.3 with the suite, group and certificate of all variants, no
-session resumption, one worker, TCP_NODELAY and no access log. Each offers ZT/1 by ALPN if it can,
-so that to a client it looks like a broker.
+session resumption, one worker, TCP_NODELAY and no access log. Each selects the run's protocol by
+ALPN if it can, so that to a client it looks like the server.
 """
 
 from ztransport_bench.proxies.kinds import KINDS, found

@@ -312,5 +312,6 @@ def is_refused(connection):
 
 def test_haproxys_maxconn_fits_within_the_descriptor_limit(files, monkeypatch):
     monkeypatch.setattr(model.environment, "descriptors", lambda: (1_024, 4_096))
-    (text,) = KINDS["haproxy"].configure(Tool("x", "1", "", ""), [Leg(1, 2)], files).values()
+    leg = Leg(1, 2, descriptors=4_096)
+    (text,) = KINDS["haproxy"].configure(Tool("x", "1", "", ""), [leg], files).values()
     assert "maxconn 1998" in text
