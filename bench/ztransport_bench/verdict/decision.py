@@ -296,12 +296,13 @@ def _apply_sustained_load(
     sweep = evidence.sweep
     trials = evidence.trials
     refuted = _find_refuted(sweep, trials)
-    stalled = [name for name in sweep.candidates(list(trials)) if trials[name].is_stalled]
+    candidates = sweep.candidates(list(trials))
+    doubts = {name: doubt for name in candidates if (doubt := trials[name].doubt)}
     proven = [name for name in evidence.needing_load if trials[name].sustained_rate]
 
-    # A failed load rules its variant out. One that the machine stalled leaves it inconclusive.
-    best = [name for name in evidence.choice.best if name not in refuted and name not in stalled]
-    unsure = unsure | dict.fromkeys(stalled, Reason(terms.STALLED))
+    # A failed load rules its variant out. A stalled or short one leaves it inconclusive.
+    best = [name for name in evidence.choice.best if name not in refuted and name not in doubts]
+    unsure = unsure | doubts
     ruled_out = _without(ruled_out, unsure) | refuted
 
     if sweep.has_targets:  # Targets share no handler, so one's failure says nothing of another.
@@ -311,11 +312,11 @@ def _apply_sustained_load(
             # Another variant than the chosen ones has passed, such as the fallback for a cluster.
             unsure |= dict.fromkeys(best, Reason(terms.NOT_SUSTAINED))
             best = proven
-        elif not proven and (refuted or stalled):
+        elif not proven and (refuted or doubts):
             # All variants run the same handler. One that tied in short windows would probably meet
             # the same pause, so it cannot be recommended instead.
             for name in evidence.able:
-                if name not in ruled_out and name not in stalled:
+                if name not in ruled_out and name not in doubts:
                     unsure[name] = Reason(terms.NOT_SUSTAINED)
             best = []
         best = [name for name in best if sweep.is_encrypted(name)]

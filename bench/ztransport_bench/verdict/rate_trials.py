@@ -20,6 +20,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.workloads import CONFIRMING_MESSAGES
 from ztransport_bench.record.validity import SATURATED_SHARE
 from ztransport_bench.stats import intervals, missed_messages, staircase_steps, terms
 from ztransport_bench.stats.missed_messages import LATE_SHARE, Count, Windows
@@ -94,9 +95,9 @@ class Trials:
         return Reason(terms.NO_RATE)
 
     @property
-    def is_stalled(self) -> bool:
-        """Whether only the machine kept the lowest sustained load from passing."""
-        return bool(self.sustained) and self.sustained[0].is_stalled
+    def doubt(self) -> Reason | None:
+        """Why the lowest sustained load has neither passed nor failed, such as a stall."""
+        return self.sustained[0].doubt if self.sustained else None
 
 
 def judge_variants(summary: Summary, sweep: Sweep) -> dict[str, Trials]:
@@ -236,9 +237,19 @@ def _judge_sustained(sweep: Sweep, trial: Trial, short_tail: Tail | None) -> Tri
     elif is_machines_fault:
         failure = None
         doubt = Reason(terms.STALLED)
-    elif not failure and sweep.budget_s and tail.is_too_short:
-        doubt = Reason(terms.CUT_SHORT)
+    elif not failure and sweep.budget_s:
+        doubt = _too_little_load(sweep, tail)
     return replace(trial, failure=failure, doubt=doubt, rejection=rejection)
+
+
+def _too_little_load(sweep: Sweep, sustained: Tail) -> Reason | None:
+    """Return why a sustained load that met its budget does not confirm it."""
+    if sustained.is_too_short:
+        return Reason(terms.CUT_SHORT)
+    # A staircase that followed this budget has tested it with many more messages, at higher rates.
+    if sustained.count + sustained.lost < CONFIRMING_MESSAGES and not sweep.is_searched:
+        return Reason(terms.FEW_SAMPLES)
+    return None
 
 
 def _loss(sustained: Tail) -> Reason | None:

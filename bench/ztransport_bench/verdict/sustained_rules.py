@@ -94,9 +94,9 @@ def _find_fallback(sweep: Sweep, trials: Mapping[str, Trials], chosen: Sequence[
         if trials[name].sustained:
             return name
 
-    # The choice has not failed while it has a lower rate to try, or if the machine stalled it.
+    # The choice has not failed while it has a lower rate to try, or if its load left a doubt.
     for name in chosen:
-        if choose_rate(trials[name]) or trials[name].is_stalled:
+        if choose_rate(trials[name]) or trials[name].doubt:
             return None
 
     # The proxies are compared only with each other: one that lost by its capacity still works.
@@ -120,6 +120,8 @@ def choose_rate(trials: Trials) -> float | None:
     if len(trials.sustained) >= SUSTAINED_LOADS_MAX:
         return None
     if any(map(_rejects_everything, trials.sustained)):
+        return None
+    if trials.doubt == terms.Reason(terms.FEW_SAMPLES):  # A lower rate would have even fewer.
         return None
 
     lowest_failed_rate = min((load.rate for load in trials.sustained), default=math.inf)

@@ -111,3 +111,10 @@ def test_the_fixture_sees_a_pause_in_every_tested_variant(tmp_path):
     command = [sys.executable, "-m", "pytest", "-pztransport_bench.pytest_plugin", "--benchmark"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "2 passed" in done.stdout, done.stdout
+
+
+@pytest.mark.parametrize(("rate", "is_checked"), [(500, True), ((), False)])
+def test_a_tests_variants_get_sustained_load_and_normal_priority_at_its_rate(rate, is_checked):
+    job = Job(Settings(size=128, rate=rate), "pytest")
+    job.sustain([("custom", "tls")])
+    assert (job.profile.checks_tail, job.profile.may_raise_priority) == (is_checked, not is_checked)

@@ -345,3 +345,26 @@ def test_no_workload_gets_a_larger_share_of_the_rounds():
     lead = profile.lead[0]
     others = (kept.total() - kept[lead]) / (planned.total() - planned[lead])
     assert kept[lead] / planned[lead] == pytest.approx(others, abs=0.1)
+
+
+def gate(duration, rate, *, is_gate=True, **settings):
+    settings = Settings(duration=duration, rate=rate, p99="50ms", **settings)
+    return duration_plan.choose_plan([Job(settings, "run", is_gate=is_gate).profile])
+
+
+@pytest.mark.parametrize(
+    "settings", [{"variant": "tls"}, {"size": 128}, {"target": TARGETS}, {"sizes": "128,256"}]
+)
+def test_a_gate_without_time_for_300_messages_is_refused_with_a_time_that_has_them(settings):
+    with pytest.raises(BenchError, match="--check needs 300 messages") as error:
+        gate("80s", 2, **settings)
+    assert 2 * gate(shortest_in(error), 2, **settings).unbroken_s(2) > 300
+
+
+def test_a_run_that_is_no_gate_keeps_its_duration_at_a_low_rate():
+    assert gate("1min", 4, variant="tls", is_gate=False).unbroken_s(4) == 20
+
+
+@pytest.mark.parametrize("length", [{}, {"seconds": 5, "blocks": 1}])
+def test_without_a_duration_a_budget_gets_the_messages_that_confirm_it(length):
+    assert 10 * plan(None, rate=10, p99="50ms", **length).unbroken_s(10) > 300

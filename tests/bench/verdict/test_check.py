@@ -162,3 +162,15 @@ def test_a_target_that_has_answered_no_call_is_not_advised_and_passes_no_check(r
     assert result.main.recommended == ("tls",)
     assert result.main.inconclusive["plain"].cause == "no call was answered or acknowledged"
     assert result.check.result == "inconclusive"
+
+
+@pytest.mark.parametrize("rates", [ONE_RATE, {1_000: (1, 1), 2_000: (1, 1)}])
+@pytest.mark.parametrize(
+    ("count", "result"), [(46, "cannot tell"), (299, "cannot tell"), (300, "passed")]
+)
+def test_a_budget_is_confirmed_only_by_300_messages_of_sustained_load(rates, count, result):
+    rate = max(rates)
+    load = measured("tls", 5, rate, [1] * count, seconds=count / rate) | {"unbroken": True}
+    line = line_of(rates, load)
+    assert line.startswith(f"Check {result}: ")
+    assert ("too few samples" in line) == (count < 300)

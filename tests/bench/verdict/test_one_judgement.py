@@ -218,7 +218,7 @@ def test_the_reference_lists_every_cause():
 
 def test_each_tested_variant_gets_a_rate_to_plan_with_near_its_own_capacity():
     world, job = World("staircase", 1), Job(Settings(rate="auto"), "run")
-    job.asserted = [("custom", name) for name in NAMES]
+    job.sustain([("custom", name) for name in NAMES])
     for _, name, rate in job._sustained_loads(world.run):
         world.run.windows.append(world.window(name, 6, rate, unbroken=True))
     for row in export.rows(evaluate(world.run)):

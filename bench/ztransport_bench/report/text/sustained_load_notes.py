@@ -32,7 +32,9 @@ def observed(evidence: Evidence, variant: str) -> Iterator[str]:
             planned = f"{tail._planned_s:.3g} s"
             yield f"That load was shortened from {planned}: its messages must fit in memory."
         if load.doubt and not load.is_stalled:
-            yield f"It is too short to confirm a budget. {CUT}"
+            yield "It is too short to confirm a budget."
+            if tail.is_cut:
+                yield CUT
 
 
 def with_background(evidence: Evidence) -> Iterator[str]:
