@@ -4,6 +4,7 @@ import copy
 import copyreg
 
 import pytest
+from tblib import pickling_support
 
 import ztransport as zt
 from ztransport._group.errors import detached
@@ -11,8 +12,7 @@ from ztransport._group.errors import detached
 
 @pytest.mark.parametrize("kind", [zt.Overloaded, zt.ConnectFailed])
 def test_a_copied_error_keeps_no_traceback_although_dask_has_installed_tblib(kind, monkeypatch):
-    tblib = pytest.importorskip("tblib.pickling_support")
-    monkeypatch.setitem(copyreg.dispatch_table, kind, tblib.pickle_exception)
+    monkeypatch.setitem(copyreg.dispatch_table, kind, pickling_support.pickle_exception)
     with pytest.raises(kind) as raised:
         raise kind("refused", "unknown") from OSError()
     error = raised.value

@@ -1,13 +1,15 @@
-"""What `make help`, `make format` and `make clean` do, and what a free-threaded Python gets."""
+"""What `make` installs for each target, also for a free-threaded Python, and what it removes."""
 
 import os
 import re
 import shutil
 import subprocess
+import sys
 
 import pytest
 
 from tests.support import tree
+from tests.support.threads import IS_FREE_THREADED
 
 pytestmark = pytest.mark.slow
 
@@ -68,6 +70,51 @@ def test_formatting_compiles_nothing(checkout):
     assert "cargo fmt --all\n" in commands
     assert "ruff format .\n" in commands
     assert "develop" not in commands
+
+
+def documented_targets():
+    text = tree.text_of("README.md") + tree.text_of("CONTRIBUTING.md")
+    names = set(re.findall(r"(?:`|^)make ([a-z-]+)", text, re.MULTILINE))
+    with_arguments = {"clean", "compare", "figures", "repeat", "stress"}
+    return [
+        *sorted(names - with_arguments),
+        "figures RECORD=a",
+        "repeat ARGS=a",
+        *(f"compare-{name}" for name in ("contenders", "sim")),
+        *(f"stress-{name}" for name in ("abuse", "explorer", "fuzz", "storm")),
+    ]
+
+
+@pytest.mark.parametrize("goal", documented_targets())
+def test_a_target_installs_each_program_before_it_uses_it(goal):
+    everything_is_missing = ["--dry-run", "--always-make", "MAKE=true", "VENV=absent"]
+    done = run(tree.ROOT, "make", *everything_is_missing, *goal.split())
+    assert done.returncode == 0, done.stderr
+    # The library's modules and the tests import the extension.
+    for use, installation in [
+        (r"\bcargo ", "prerequisites.sh"),
+        (r"absent/bin/(?!maturin)", "requirements/runtime.txt"),
+        (r"-m pytest", "requirements/test.txt"),
+        (r"bin/(ruff|mypy|sphinx-build)", "requirements/dev.txt"),
+        (r"bin/(ztransport|python -m (?!compileall|scripts.install_release))", "develop --locked"),
+    ]:
+        if used := re.search(use, done.stdout):
+            assert installation in done.stdout[: used.start()], used[0]
+
+
+def test_ci_runs_the_readmes_commands_before_any_other_target():
+    readme = re.findall(r"^(make \S+) ", tree.text_of("README.md"), re.MULTILINE)
+    ci = re.findall(r"(?:stage|background) (make .*)", tree.text_of(".ci/run"))
+    assert ci[:2] == readme == ["make bench", "make test"]
+
+
+@pytest.mark.skipif(IS_FREE_THREADED, reason="some packages have no wheel for this Python")
+@pytest.mark.parametrize("start", ["", "def test_it(): "])
+def test_a_skip_for_a_missing_package_is_a_failure(start, tmp_path):
+    write(tmp_path / "test_it.py", f"import pytest\n{start}pytest.importorskip('absent')\n")
+    done = run(tree.ROOT, sys.executable, "-m", "pytest", "-p", "tests.conftest", tmp_path)
+    assert done.returncode != 0
+    assert "requirements/test.in" in done.stdout
 
 
 def test_clean_removes_what_make_created_and_nothing_else(checkout):
