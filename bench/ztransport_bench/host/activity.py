@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import psutil
 
@@ -78,8 +79,18 @@ def _sockets_of(pid: int) -> Iterator[str]:
 
 
 def _connections_of(pid: int) -> list[Ports]:
+    return [(link.laddr.port, link.raddr.port) for link in _tcp_sockets(pid) if link.raddr]
+
+
+def listeners(pids: Iterable[int]) -> set[tuple[str, int]]:
+    """Return the host and port of each TCP socket on which these processes listen."""
+    sockets = [link for pid in pids for link in _tcp_sockets(pid)]
+    return {tuple(link.laddr) for link in sockets if link.status == psutil.CONN_LISTEN}
+
+
+def _tcp_sockets(pid: int) -> list[Any]:
     with suppress(psutil.Error):
         process = psutil.Process(pid)
         read = getattr(process, "net_connections", None) or process.connections  # before psutil 6
-        return [(link.laddr.port, link.raddr.port) for link in read("tcp") if link.raddr]
+        return list(read("tcp"))
     return []

@@ -20,6 +20,7 @@ __all__ = [
     "VERSION",
     "Files",
     "certificate",
+    "confine_openssl",
     "issue",
     "new_pems",
     "tls_config",
@@ -37,6 +38,17 @@ GROUP = "X25519"
 ALPN = "zt/1"
 NEGOTIATED = {"version": VERSION, "cipher_suite": CIPHER_SUITE, "group": GROUP}
 SERVER_NAME = "localhost"
+_OPENSSL_CONFIGURATION = """\
+openssl_conf = init
+[init]
+ssl_conf = ssl
+[ssl]
+system_default = offer
+[offer]
+MinProtocol = TLSv1.3
+Ciphersuites = {suite}
+Groups = {group}
+"""
 SIGNATURES = {
     "secp256r1": "ecdsa_secp256r1_sha256",
     "secp384r1": "ecdsa_secp384r1_sha384",
@@ -78,6 +90,16 @@ def write(directory: Path, pems: dict[str, bytes], cipher_suite: str = CIPHER_SU
         path.write_bytes(pem)
     chain, key, trust, bundle = map(str, paths)
     return Files(chain, key, trust, bundle, cipher_suite)
+
+
+def confine_openssl(directory: Path, cipher_suite: str) -> dict[str, str]:
+    """Return the variables under which OpenSSL offers only the run's suite and group.
+
+    Python has no call for that, and a library may make its own contexts. Raises OSError.
+    """
+    file = directory / "openssl.cnf"
+    file.write_text(_OPENSSL_CONFIGURATION.format(suite=cipher_suite, group=GROUP))
+    return {"OPENSSL_CONF": str(file)}
 
 
 def issue(directory: Path) -> Files:

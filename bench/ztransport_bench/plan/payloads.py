@@ -21,6 +21,7 @@ __all__ = [
     "Bodies",
     "Metadata",
     "as_headers",
+    "as_http_headers",
     "metadata",
     "packed",
     "payload",
@@ -36,6 +37,7 @@ FUNCTION = re.compile(r".+:[^\W\d][\w.]*")
 KEY_BYTES_MAX = 255
 PAIR_OVERHEAD_BYTES = 3
 HEADER = re.compile(r"(?!grpc-|(?:te|content-type|host|connection)$)[0-9a-z_.-]+")
+HTTP_HEADER = re.compile(r"(?i)(?!(?:content-length|transfer-encoding)$)[0-9a-z!#$%&'*+.^_`|~-]+")
 
 Metadata = tuple[tuple[str, str], ...]
 
@@ -147,6 +149,19 @@ def as_headers(pairs: Metadata) -> Metadata:
         if not key.endswith("-bin") and not (value.isascii() and value.isprintable()):
             raise BenchError(f"metadata {key}: give printable ASCII, or end the key with -bin")
     return tuple(headers.items())
+
+
+def as_http_headers(pairs: Metadata) -> Metadata:
+    """Validate metadata as the headers of HTTP/1.1. Raises BenchError."""
+    for key, value in pairs:
+        if not HTTP_HEADER.fullmatch(key):
+            raise BenchError(
+                "metadata: write a header as NAME=VALUE, such as content-type=application/json, "
+                "and leave content-length and transfer-encoding to the run"
+            )
+        if not value.replace("\t", " ").isprintable():
+            raise BenchError(f"metadata {key}: give printable text in one line")
+    return pairs
 
 
 def _value_as_text(key: str, value: object) -> str:

@@ -58,6 +58,9 @@ def _shorten(plan: Profile, *, keeps_variants: bool, keeps_workloads: bool) -> I
 def _with_essential_variants(plan: Profile) -> Profile:
     """Keep TLS, and a proxy that encrypts the same hops. In a cluster, only the mesh does."""
     kept = list(_WITHOUT_PROXY)
+    if plan.custom and plan.custom.commands:  # A command for mutual TLS asks for that variant.
+        lacking = plan.custom.variants_without_command
+        kept = [name for name in (*kept, variants.MTLS) if name not in lacking]
     if plan.groups - {variants.CLUSTER}:
         kept.append(f"proxy-{variants.TLS}:{variants.AUTO}")
     if variants.CLUSTER in plan.groups:

@@ -16,12 +16,12 @@ from ztransport_bench.servers import loop_detection
 _PLAIN = (bool, int, float, str, bytes, range, type(None))
 
 
-def guess_loop(function: Callable[..., Any], module: str, imported: set[str]) -> str:
+def guess_loop(function: Callable[..., Any], module: str, imported: set[str], default: str) -> str:
     """Return the event loop that the client itself names, or else the one of its modules."""
     loops = {loop_detection.package_of(part) for part in _parts(function, module)}
     loops &= loop_detection.LOOPS
     loops = loops or loop_detection.loops_used(function, module, imported, is_servicer=True)
-    return "asyncio" if loops == {"asyncio"} else "trio"
+    return loops.pop() if len(loops) == 1 else default
 
 
 def fingerprint(function: Callable[..., Any], module: str) -> str:

@@ -1,6 +1,6 @@
 """The gRPC server process of a variant, on ztransport.grpc or grpc.aio.
 
-It has an async echo servicer, and those that the user's function adds. It prints its address as a
+It has an async echo servicer, or those that the user's function adds. It prints its address as a
 line of JSON and serves until it is killed. With `--check` it calls the user's method a few times
 instead, and prints how long a call occupies the server.
 """
@@ -39,20 +39,19 @@ async def _echo(request: bytes, _: object) -> bytes:
 
 
 def _create_server(options: argparse.Namespace) -> Any:
-    """Create a server with the echo."""
-    server: Any
     if options.server == "grpcio":
-        server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-    else:
-        limits = zt.Limits(handshakes_max=HANDSHAKES_MAX, handshakes_per_source_max=HANDSHAKES_MAX)
-        # Like grpc.aio, it sends the text of an exception, which the trial shows to its author.
-        server = ztransport.grpc.server(
-            options=[("grpc.so_reuseport", 0)], limits=limits, expose_errors=True
-        )
-    service, method = options.echo.split("/")
+        return grpc.aio.server(options=[("grpc.so_reuseport", 0)])
+    limits = zt.Limits(handshakes_max=HANDSHAKES_MAX, handshakes_per_source_max=HANDSHAKES_MAX)
+    # Like grpc.aio, it sends the text of an exception, which the trial shows to its author.
+    return ztransport.grpc.server(
+        options=[("grpc.so_reuseport", 0)], limits=limits, expose_errors=True
+    )
+
+
+def _add_echo(server: Any, name: str) -> None:
+    service, method = name.split("/")
     methods: Any = {method: grpc.unary_unary_rpc_method_handler(_echo)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, methods)])
-    return server
 
 
 async def _start(server: Any, options: argparse.Namespace) -> str:
@@ -138,6 +137,7 @@ async def _serve_or_report(
 async def _serve(options: argparse.Namespace, job: Job | None, reply: Callable[..., None]) -> None:
     if job is None:
         server = _create_server(options)
+        _add_echo(server, options.echo)
         reply({"address": await _start(server, options)})
         await server.wait_for_termination()
         return

@@ -10,7 +10,7 @@ from ztransport.cli._terminal import printable
 from ztransport_bench.record.validity import LOST
 from ztransport_bench.servers import mistakes
 
-__all__ = ["of_call", "of_connection", "of_first_error", "without"]
+__all__ = ["of_call", "of_connection", "of_first_error", "remedy_of_status", "without"]
 
 CAUSE_CHARACTERS_MAX = 300
 CREDENTIALS = "check the token and the client certificate"
@@ -27,6 +27,14 @@ CALL_REMEDIES = {
     "DEADLINE_EXCEEDED": "a call may take 5 s",
     "DeadlineExceeded": "a call may take 5 s",
 }
+HTTP_REMEDIES = {
+    "3..": "a redirect is cheaper than the page, so give --method its destination, or turn it off",
+    "40[13]": "give its credentials with --metadata, such as 'authorization=Bearer TOKEN'",
+    "40[45]": "check the verb and the path of --method",
+    "4..": "check --payload, and headers such as --metadata content-type=application/json",
+    "5..": "see the log of the server",
+}
+"""By a pattern of the status. The first that matches applies."""
 ADDRESS = "check its URL, and that it runs"
 NODE_ID = "check its cert, and add &node_id=NAME if the server binds node ids to certificates"
 CONNECTION_REMEDIES = {"ConnectFailed": ADDRESS, "WrongCluster": "check its cluster"}
@@ -42,8 +50,16 @@ def of_call(method: str, name: str, text: str) -> str:
     if name in ("INTERNAL", "UNKNOWN") and UNREADABLE.search(text):
         remedy = REQUEST
     else:
-        remedy = CALL_REMEDIES.get(name, "see the log of the server")
+        remedy = remedy_of_status(name) or "see the log of the server"
     return f"{method} ended with {cause}: {remedy}"
+
+
+def remedy_of_status(name: str) -> str | None:
+    """Return the remedy for a gRPC status, an HTTP status or an exception, if it has one."""
+    for pattern, remedy in HTTP_REMEDIES.items():
+        if re.fullmatch(f"HTTP {pattern}", name):
+            return remedy
+    return CALL_REMEDIES.get(name)
 
 
 def of_first_error(result: Mapping[str, Any], secrets: Iterable[str] = ()) -> str:

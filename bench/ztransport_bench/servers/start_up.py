@@ -71,7 +71,8 @@ class Watchdog:
     It is a thread, because that code may block the event loop.
     """
 
-    def __init__(self, seconds: float, report: Callable[[str], None]) -> None:
+    def __init__(self, seconds: float, report: Callable[[str], None], remedy: str = REMEDY) -> None:
+        self._remedy = remedy
         self._seconds = seconds
         self._report = report
         self.awaited: object = None
@@ -91,7 +92,7 @@ class Watchdog:
     def _expire(self) -> None:
         place = waiting_place(self.awaited) or _format_frames(_running_frames(self._thread))
         cause = f"its start-up did not end within {self._seconds:.0f} s"
-        self._report(f"{cause}: {REMEDY}\nIt waits here:\n{place}")
+        self._report(f"{cause}: {self._remedy}\nIt waits here:\n{place}")
 
 
 def waiting_place(awaited: object) -> str:

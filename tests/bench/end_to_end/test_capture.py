@@ -10,10 +10,10 @@ import pytest
 from tests.support.server_hello import hello
 from ztransport_bench.host import tls_settings
 from ztransport_bench.host.errors import InvalidMeasurement
+from ztransport_bench.host.tcp_relay import TcpRelay
 from ztransport_bench.plan import variants
 from ztransport_bench.testbed.replica_watch import Replicas
 from ztransport_bench.testbed.session import Session
-from ztransport_bench.testbed.tap import capture
 from ztransport_bench.testbed.tap.capture import Records
 from ztransport_bench.testbed.tap.hop import Capture
 
@@ -38,12 +38,11 @@ def test_the_largest_tls_record_is_found_however_the_stream_is_split(seed: int) 
 
 
 def test_the_capturing_relay_forwards_bytes_and_reports_tls_parameters_and_record_sizes() -> None:
+    hop = Capture()
     with (
         socket.create_server(("127.0.0.1", 0)) as upstream,
-        capture.tapped(upstream.getsockname()[1]) as tap,
+        TcpRelay(upstream.getsockname(), recorders=hop.recorders) as tap,
     ):
-        with pytest.raises(InvalidMeasurement, match="no handshake"):
-            tap.found()
         dialling = socket.create_connection(("127.0.0.1", tap.port))
         accepted, _ = upstream.accept()
         with dialling, accepted:
@@ -53,8 +52,10 @@ def test_the_capturing_relay_forwards_bytes_and_reports_tls_parameters_and_recor
             assert read_exactly(dialling, len(records(70))) == records(70)
             dialling.shutdown(socket.SHUT_WR)
             assert accepted.recv(1) == b""
-        found = tap.found()
-    assert found == {
+    assert hop.byte_counts == (len(records(40)), len(records(70)))
+    assert hop.found(b"absent") == {
+        "security": "tls",
+        "payload_visible": False,
         **tls_settings.NEGOTIATED,
         "resumed": False,
         "record_bytes_max_sent": 40,
@@ -114,6 +115,15 @@ def test_mutual_tls_is_never_taken_for_less_while_its_bytes_arrive() -> None:
 @pytest.mark.parametrize("weaker", ["plain", "tls"])
 def test_one_weaker_connection_decides_a_hops_security(weaker: str) -> None:
     assert capture_of(ESTABLISHED["mtls"], ESTABLISHED[weaker]).found(MARKER)["security"] == weaker
+
+
+@pytest.mark.parametrize("security", ["tls", "mtls"])
+def test_a_greeting_before_the_handshake_does_not_hide_it(security: str) -> None:
+    towards, back = ESTABLISHED[security]
+    towards = towards[:5] + b"\x01\x00" + towards[7:]  # the header of a ClientHello
+    greeted = capture_of((b"STARTTLS\r\n" + towards, b"INFO {}\r\n" + back))
+    assert greeted.found(MARKER) == capture_of((towards, back)).found(MARKER)
+    assert greeted.found(MARKER)["security"] == security
 
 
 def read_exactly(source: socket.socket, size: int) -> bytes:

@@ -155,8 +155,6 @@ def test_a_start_up_that_hangs_is_shown_where_it_waits(name, monkeypatch):
         ({"method": None}, "needs --method SUBJECT"),
         ({"handler": "mine:place"}, "leave out --handler"),
         ({"method": "zt/ping", "pattern": "request"}, "would never reach mine:on_trio"),
-        ({"method": "bench.probe"}, "would never reach"),
-        ({"method": "ztransport.bench.Echo/Echo"}, "would never reach"),
         ({"method": "grpc.health.v1.Health/Check", "variant": "edge"}, "by the edge itself"),
     ],
 )

@@ -6,16 +6,12 @@ section 4.2.11). The header of every record has its length (section 5.2).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from ztransport_bench.host.errors import InvalidMeasurement
-from ztransport_bench.host.processes import LOOPBACK
-from ztransport_bench.host.tcp_relay import Recorder, TcpRelay
 from ztransport_bench.testbed.tap import handshake
 
-__all__ = ["Tap", "tapped"]
+__all__ = ["Records", "Tap"]
 
 HEADER_BYTES = 5
 APPLICATION_RECORD = 23
@@ -60,9 +56,8 @@ class Records:
 
 @dataclass(slots=True)
 class Tap:
-    """A relay's listening port, and each connection's TLS records in both directions."""
+    """Each connection's TLS records, in both directions."""
 
-    port: int = 0
     towards: list[Records] = field(default_factory=list)
     back: list[Records] = field(default_factory=list)
 
@@ -83,18 +78,3 @@ class Tap:
             "record_bytes_max_sent": max(records.plaintext_bytes_max for records in self.towards),
             "record_bytes_max_received": max(records.plaintext_bytes_max for records in self.back),
         }
-
-
-@contextmanager
-def tapped(upstream_port: int, port: int = 0, upstream_host: str = LOOPBACK) -> Iterator[Tap]:
-    """Relay a loopback port to an upstream, and capture the traffic until the context ends."""
-    tap = Tap()
-
-    def recorders() -> tuple[Recorder, Recorder]:
-        tap.towards.append(Records())
-        tap.back.append(Records())
-        return tap.towards[-1].hear, tap.back[-1].hear
-
-    with TcpRelay((upstream_host, upstream_port), port=port, recorders=recorders) as relay:
-        tap.port = relay.port
-        yield tap
