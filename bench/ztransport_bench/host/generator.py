@@ -8,6 +8,11 @@ object per line, each describing a measurement window, and exits at EOF. The key
   connection. The default is one suite and one group; without ``trust``, the system's CAs.
 - ``protocol``: ``zt/1``, or ``grpc`` for unary calls of the method ``subject``; ``redials``, to
   replace a connection that the server retires or that is lost.
+- ``protocol`` ``http`` is HTTP/1.1, with a ``subject`` such as ``GET /items`` and ``metadata`` as
+  headers. It has ``connections`` times ``window`` sockets with one request each, and always
+  redials. Without ``cipher_suites`` and ``groups``, it also offers TLS 1.2. 2xx and 304 succeed;
+  3xx, 4xx and 503 are rejections, and other statuses fail. A reply's head may have 64 KiB, and its
+  body 256 MiB.
 - ``pattern``: ``request`` calls ``subject`` and expects its payload back; ``connect`` does so once
   on each of many new connections; ``publish`` sends to the topic ``subject`` of a broker, from
   ``publishers`` connections to ``subscribers`` ones, and counts deliveries.
@@ -31,8 +36,10 @@ operations have ended, and then ``{"event": "result", …}`` with these keys:
 
 - ``sent``, ``completed``, ``rejected`` (a subset of completed), and payload ``bytes`` in both
   directions.
-- ``errors`` by exception name, gRPC ``statuses`` other than OK by name, and ``first_error`` with
-  its name and text. Further error names are ``WrongReply``, ``Unsent`` (still held back two seconds
+- ``errors`` by exception name, ``statuses`` other than success by name, such as ``NOT_FOUND`` or
+  ``HTTP 404``, and ``first_error`` with its name and text. Without errors, that is HTTP's first
+  rejection.
+  Further error names are ``WrongReply``, ``Unsent`` (still held back two seconds
   after the end) and ``Unanswered`` (pending seven seconds after the last send; the request timeout
   is five). Without ``redials``, the warm-up's errors count too, except overload and statuses.
 - ``seconds`` from begin to end, ``in_flight_capped``, ``in_flight_mean`` (by Little's law), and the

@@ -11,7 +11,7 @@ use crate::spec::Target;
 
 /// Maximum number of connections that are dialled at once, so that they do not overflow the
 /// server's accept queue.
-const DIALS_AT_ONCE_MAX: usize = 64;
+pub(crate) const DIALS_AT_ONCE_MAX: usize = 64;
 
 /// A set of connections, addressed by index, and whether each still accepts new operations.
 pub(crate) struct Connections {

@@ -8,7 +8,7 @@ pub(crate) fn failure(kind: &FailureKind) -> &'static str {
     match kind {
         FailureKind::AddressInUse | FailureKind::Configuration => "ConfigurationError",
         FailureKind::Closed => "Closed",
-        FailureKind::ConnectFailed => "ConnectFailed",
+        FailureKind::ConnectFailed => CONNECT_FAILED,
         FailureKind::ConnectionLost | FailureKind::PeerSilent | FailureKind::SlowConsumer => {
             "ConnectionLost"
         }
@@ -17,7 +17,7 @@ pub(crate) fn failure(kind: &FailureKind) -> &'static str {
         FailureKind::Limit(_) => "LimitExceeded",
         FailureKind::Protocol(_) => "ProtocolError",
         FailureKind::ShuttingDown => "ShuttingDown",
-        FailureKind::Tls(_) => "TLSError",
+        FailureKind::Tls(_) => TLS,
         FailureKind::TlsPeer => "TLSPeer",
         FailureKind::WrongCluster => "WrongCluster",
         _ => "Error",
@@ -86,13 +86,18 @@ pub(crate) fn refusal(refusal: Refusal) -> &'static str {
     }
 }
 
+/// The error name for a connection that could not be opened.
+pub(crate) const CONNECT_FAILED: &str = "ConnectFailed";
+/// The error name for a failed TLS handshake or record.
+pub(crate) const TLS: &str = "TLSError";
 /// The error name for a connection that closed without an error while it was still in use.
 pub(crate) const LOST: &str = "ConnectionLost";
 /// The error name for a peer that sent GOAWAY or ended a subscription.
 pub(crate) const GOING_AWAY: &str = "ShuttingDown";
 /// The error name for a request that got no reply before its deadline.
 pub(crate) const EXPIRED: &str = "DeadlineExceeded";
-/// The error name for an echo reply whose length differs from its request's.
+/// The error name for an echo reply whose length differs from its request's, and for an HTTP
+/// reply that is malformed or too large.
 pub(crate) const WRONG_REPLY: &str = "WrongReply";
 /// The error name for a scheduled operation that was still unsent when the measurement ended.
 pub(crate) const UNSENT: &str = "Unsent";

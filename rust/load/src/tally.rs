@@ -31,11 +31,13 @@ pub(crate) struct Tally {
     /// Scheduled sends that had to wait for the in-flight limit or for flow-control credit.
     pub(crate) capped: u64,
     errors: BTreeMap<&'static str, u64>,
-    /// Counts of the gRPC statuses other than OK, by name. Each such call is also counted in
-    /// `rejected` or in `errors`.
+    /// Counts of the gRPC and HTTP statuses other than success, by name. Each such call is also
+    /// counted in `rejected` or in `errors`.
     pub(crate) statuses: BTreeMap<&'static str, u64>,
     /// The name and message of the first error that had a message.
     pub(crate) first_error: Option<(&'static str, String)>,
+    /// The name and reason of the first HTTP status that counted as a rejection.
+    pub(crate) first_rejection: Option<(&'static str, String)>,
 }
 
 impl Tally {
@@ -55,6 +57,7 @@ impl Tally {
             errors: BTreeMap::new(),
             statuses: BTreeMap::new(),
             first_error: None,
+            first_rejection: None,
         }
     }
 
@@ -87,7 +90,7 @@ impl Tally {
         self.first_error.get_or_insert_with(|| (name, text()));
     }
 
-    /// Whether every error was a gRPC status from the server. If so, every failed call has really
+    /// Whether every error was a status from the server. If so, every failed call has really
     /// ended, and the connections can be reused.
     pub(crate) fn is_clean(&self) -> bool {
         let mut names = self.errors.keys();

@@ -131,7 +131,9 @@ impl Relay {
         };
         accepted.set_nonblocking(true)?;
         accepted.set_nodelay(true)?;
-        let filter = leg.material.as_ref().map(tls::Filter::accept);
+        let filter = leg.material.as_ref();
+        let filter =
+            filter.map(|material| tls::Filter::accept_with(material, tls::Alpn::Unchecked));
         let client = leg.upstream_tls.as_ref();
         let client = client.map(|(material, name)| tls::Filter::dial(material, name));
         let client = client.transpose().map_err(io::Error::other)?;

@@ -15,7 +15,7 @@ pub const ALPN_PROTOCOL: &[u8] = b"zt/1";
 pub const ALPN_HTTP2: &[u8] = b"h2";
 
 /// The ALPN identifier of HTTP/1.1 (RFC 7301 section 6).
-pub(crate) const ALPN_HTTP1: &[u8] = b"http/1.1";
+pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// Largest certificate, key or trust source accepted, in bytes. A full public CA bundle is a
 /// quarter of this.
@@ -155,6 +155,9 @@ pub enum Alpn {
     Http2,
     /// A server accepts only clients that offer `http/1.1`, and clients without ALPN.
     Http1,
+    /// A server accepts every client, and selects `zt/1` if that is offered. This is for a proxy
+    /// that relays bytes of any protocol.
+    Unchecked,
 }
 
 impl Alpn {

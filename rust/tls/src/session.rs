@@ -88,11 +88,11 @@ pub(crate) fn presented_names(connection: &CommonState) -> Vec<Name> {
 }
 
 /// The suite's IANA name. rustls uses the prefix `TLS13_` where IANA has `TLS_`.
-pub(crate) fn suite_name(suite: CipherSuite) -> String {
+pub fn suite_name(suite: CipherSuite) -> String {
     format!("{suite:?}").replacen("TLS13_", "TLS_", 1)
 }
 
 /// The key exchange group's name in upper case; IANA's names have mixed case.
-pub(crate) fn group_name(group: NamedGroup) -> String {
+pub fn group_name(group: NamedGroup) -> String {
     format!("{group:?}").to_ascii_uppercase()
 }

@@ -70,7 +70,13 @@ pub(crate) fn accept(
         Err((error, alert)) => return Err(Refusal::from_rustls(error, alert)),
     };
     let mut config = server_config(material)?;
-    check_alpn(&accepted, material.accept_absent_alpn, alpn)?;
+    if let Err(refusal) = check_alpn(&accepted, material.accept_absent_alpn, alpn) {
+        if alpn != Alpn::Unchecked {
+            return Err(refusal);
+        }
+        // rustls refuses a client that offers only other protocols, unless it has none to select.
+        Arc::make_mut(&mut config).alpn_protocols.clear();
+    }
     if alpn.accepts_http2() {
         Arc::make_mut(&mut config)
             .alpn_protocols

@@ -1,5 +1,6 @@
 //! The state that connections share: options compiled into rustls configurations.
 
+pub(crate) mod client_parts;
 pub(crate) mod crl_warnings;
 pub(crate) mod expiry;
 pub(crate) mod partial_reload;

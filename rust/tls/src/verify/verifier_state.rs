@@ -58,7 +58,7 @@ pub(crate) fn stash_error(error: Error) -> rustls::Error {
 }
 
 /// Returns the stored verification error that caused `error`, or else converts `error` itself.
-pub(crate) fn recover_error(error: rustls::Error) -> Error {
+pub fn recover_error(error: rustls::Error) -> Error {
     let stashed = ERROR.take();
     match (&error, stashed) {
         (rustls::Error::InvalidCertificate(_), Some(stashed)) => stashed,
