@@ -19,18 +19,25 @@ from ztransport_bench.servers.client_answers import Answers
 Spec = Mapping[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Server:
     """The address to dial, and the TLS to dial it with. What a variant does not use is None."""
 
     host: str
-    port: int
+    _port: int
     ssl: ssl.SSLContext | None
     ca: str | None
     cert: str | None
     key: str | None
     is_proxied: bool
     """Whether a proxy ends TLS, which must then begin before the server's first byte."""
+    _is_port_read: bool = False
+
+    @property
+    def port(self) -> int:
+        """The port to dial. A client that never asks for it calls some other server."""
+        self._is_port_read = True
+        return self._port
 
 
 class OwnLibrary:
@@ -54,7 +61,10 @@ class OwnLibrary:
             context.minimum_version = ssl.TLSVersion.TLSv1_3
         if context and cert:
             context.load_cert_chain(cert, key)
-        yield (Server(host.strip("[]"), int(port), context, ca, cert, key, spec["is_proxied"]),)
+        self._server = Server(
+            host.strip("[]"), int(port), context, ca, cert, key, spec["is_proxied"]
+        )
+        yield (self._server,)
 
     def note_set_up(self) -> None:
         """Note that the client is set up."""
@@ -71,7 +81,8 @@ class OwnLibrary:
 
     def result(self) -> dict[str, object]:
         """Return the link's part of a window's result."""
-        return {"is_answered": True, "has_traffic": True, "bytes": 0, "negotiated": None}
+        has_traffic = self._server._is_port_read  # noqa: SLF001
+        return {"is_answered": True, "has_traffic": has_traffic, "bytes": 0, "negotiated": None}
 
 
 class OnNode:

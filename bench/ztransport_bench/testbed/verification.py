@@ -21,7 +21,7 @@ from ztransport_bench.plan.workloads import Entry, Workload
 from ztransport_bench.record import validity
 from ztransport_bench.servers import refusals
 from ztransport_bench.testbed import follower_watch
-from ztransport_bench.testbed.clients import IDLE_CALLS_MAX
+from ztransport_bench.testbed.clients import IDLE_CALLS_MAX, NOT_DIALLED
 from ztransport_bench.testbed.hosts import HostLost, Hosts
 from ztransport_bench.testbed.load_generator import CLUSTER, Asked, Result
 
@@ -42,7 +42,6 @@ _DUTIES = {
 _UNREACHABLE = "UNAVAILABLE"
 """The gRPC status of a proxy that cannot reach its server."""
 _UNSET = "unset the variables that configure ztransport's servers"
-_NO_TRAFFIC = "its calls never reach the server: dial server.host and server.port"
 _NO_REPLY = "its calls do not wait for the server: let each await a reply"
 _AS_SUBJECT = (
     f". This --method is a subject of ZT/1, in the cluster {CLUSTER}; for HTTP, write 'GET /path'"
@@ -138,7 +137,7 @@ class Verifier:
             sent_after, received_after = agent.entry_bytes(spec.variant)
             if sent_after > sent and received_after > received:
                 return
-        cause = _NO_REPLY if sent_after > sent else _NO_TRAFFIC
+        cause = _NO_REPLY if sent_after > sent else NOT_DIALLED
         raise ClientError(f"{spec.work.client.title} failed: {cause}")
 
     # The captures.

@@ -514,7 +514,6 @@ def test_a_process_that_ends_spoils_its_window_and_a_named_one_all_later_ones():
 @pytest.mark.parametrize(
     ("settings", "error"),
     [
-        ({"client": "mine:works"}, "give --servicer or --target"),
         ({"client": "mine:works", "servicer": "mine:setup", "payload": b"a"}, "no --payload"),
         ({"client": "mine:works", "servicer": "mine:setup", "sizes": [8, b"a"]}, "not files"),
         ({"client": "mine:works", "servicer": "mine:setup", "pattern": "publish"}, "choose among"),
@@ -537,3 +536,17 @@ def test_a_client_from_the_command_line_leaves_the_files_servicer_where_it_is():
     Path("sub/run.toml").write_text('servicer = "theirs:setup"\nclient = "theirs:client"')
     work = profile_of(read(Path("sub/run.toml")).changed({"client": "mine:works"})).custom
     assert (work.handler.paths, work.client.paths) == ((f"{Path.cwd()}/sub",), (str(Path.cwd()),))
+
+
+def test_a_client_without_a_server_of_the_users_calls_the_bundled_broker():
+    Path("readings.py").write_text("""
+from ztransport.pubsub import publish
+
+async def client(node, connect):
+    peer = await connect()
+    return lambda number: publish(peer, "readings", b"21.5")
+""")
+    runs = ztransport_bench.measure(client="readings:client", variant="tls", **SHORT)
+    rows = ztransport_bench.results(runs)
+    assert all(row["server_cpu_us_per_message"] and not row["failed"] for row in rows)
+    assert runs.run.manifest["tls"]["hops"].keys() == {"tls"}

@@ -169,7 +169,7 @@ def test_no_call_fails_when_the_users_nginx_retires_connections(server, files, m
     monkeypatch.setattr(nginx, "GRPC_SETTINGS", ("access_log off", "keepalive_requests 20"))
     leg = Leg(free_port(), server.port, accepts_tls=True, protocol="grpc")
     with Proxy(KINDS["nginx"], TOOLS["nginx"], [leg], files):
-        target = f"nginx=https://{leg.listen}?ca=ca.pem"
+        target = f"nginx=grpcs://{leg.listen}?ca=ca.pem"
         runs = ztransport_bench.measure(target=target, in_flight=8, **ORDER, **SHORT)
     assert runs["count"].sum() > 40
     assert not [one["errors"] for one in runs.run.windows if one["errors"]]
