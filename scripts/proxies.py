@@ -1,7 +1,8 @@
 """Unpack nginx and HAProxy under target/proxies if the system lacks them. It needs no root.
 
 The builds are Debian's, by apt. If they are not available, that is no error: the benchmark then
-uses its built-in relay, and notes that.
+uses its built-in relay, and notes that. The arguments name further programs, such as redis-server,
+which a test of the benchmark measures.
 `make bench` runs this beside the compiler, so nothing that it imports may import ztransport.
 """
 
@@ -11,22 +12,31 @@ import os
 import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 from ztransport_bench import BenchError, proxies
-from ztransport_bench.proxies.model import UNPACKED
+from ztransport_bench.proxies.model import UNPACKED, on_path
 
-DEBIAN = {"nginx": ("nginx", "libnginx-mod-stream"), "haproxy": ("haproxy",)}
+PROXIES = ("nginx", "haproxy")
+DEBIAN = {
+    "nginx": ("usr/sbin", "nginx", "libnginx-mod-stream"),
+    "haproxy": ("usr/sbin", "haproxy"),
+    "redis-server": ("usr/bin", "redis-server", "redis-tools"),
+}
+"""The folder of each program, and its packages."""
 LAUNCHER = '#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {program} "$@"\n'
 
 
-def missing() -> list[str]:
-    """List the proxies that this machine lacks, or has only as a third-party PyPI build."""
-    return [name for name in DEBIAN if not is_installed(name)]
+def missing(*others: str) -> list[str]:
+    """List the programs that this machine lacks, or has only as a third-party PyPI build."""
+    return [name for name in (*PROXIES, *others) if not is_installed(name)]
 
 
 def is_installed(name: str) -> bool:
-    """Whether the benchmark finds a usable build of this proxy that is not from PyPI."""
+    """Whether the benchmark finds a usable build of this program that is not from PyPI."""
+    if name not in PROXIES:
+        return any(on_path(name))
     try:
         return not proxies.KINDS[name].find().is_repack
     except BenchError:
@@ -40,10 +50,10 @@ def run(*command: str | Path) -> None:
 
 def from_debian(names: list[str]) -> None:
     """Download the packages and the libraries that the system lacks, and unpack them."""
-    packages = [package for name in names for package in DEBIAN[name]]
+    packages = [package for name in names for package in DEBIAN[name][1:]]
     run(Path(__file__).with_name("unpack_debian.sh"), UNPACKED, *packages)
     for name in names:
-        link(name, UNPACKED / "usr/sbin" / name)
+        link(name, UNPACKED / DEBIAN[name][0] / name)
 
 
 def link(name: str, program: Path) -> None:
@@ -60,7 +70,7 @@ def link(name: str, program: Path) -> None:
 
 def main() -> None:
     """Unpack what is missing, and say if that has given nothing usable."""
-    names = missing()
+    names = missing(*sys.argv[1:])
     if not (names and shutil.which("apt-get")):
         return
     print(f"Unpacking {' and '.join(names)} from Debian into target/proxies", flush=True)
@@ -71,7 +81,7 @@ def main() -> None:
         lines = (getattr(error, "stderr", None) or b"").decode(errors="replace").splitlines()
         print(f"That failed: {lines[-1] if lines else error}")
     else:
-        if unusable := missing():
+        if unusable := missing(*sys.argv[1:]):
             print(f"That gave no usable {' or '.join(unusable)}: see ztransport bench doctor")
 
 
