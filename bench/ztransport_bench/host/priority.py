@@ -24,6 +24,8 @@ from ztransport_bench.host import machine
 WINDOW_S_MAX = 0.5
 """A longer window keeps the normal priority, because a full core leaves others only 1 % of it."""
 _NICE = -20
+_WEIGHT = 86
+"""The weight of that nice value, as a multiple of the default weight."""
 _SLICE_NS = 500_000
 """This slice is below the kernel's default, and above the time that a message takes."""
 _CAP_SYS_ADMIN = 21
@@ -34,6 +36,10 @@ _SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}
 _SCHED_GETATTR = {"x86_64": 315, "aarch64": 275}
 """The numbers of two system calls that neither Python nor glibc before 2.41 wraps."""
 _NOT_PERMITTED = "it needs root, with the capabilities CAP_SYS_NICE and CAP_SYS_ADMIN"
+_IN_CGROUP = (
+    "the command runs in a CPU cgroup, as under systemd or in a container: give that cgroup and "
+    "its parents a cpu.weight of 10000 (in cgroup v1, cpu.shares of 102400)"
+)
 
 _libc = ctypes.CDLL(None)
 
@@ -62,6 +68,11 @@ def obstacle() -> str | None:
     effective = re.search(r"CapEff:\s*(\w+)", machine.read(Path("/proc/self/status")) or "")
     if not effective or int(effective[1], 16) & _CAPABILITIES != _CAPABILITIES:
         return _NOT_PERMITTED
+    # In a CPU cgroup, Linux accepts an autogroup's nice value but ignores it, and a thread's counts
+    # only within that cgroup. Against other programs, the cgroup's own weight decides.
+    cgroup_weight = machine.cpu_weight()
+    if cgroup_weight is not None and cgroup_weight < _WEIGHT:
+        return _IN_CGROUP
     with ThreadPoolExecutor(1) as thread:  # The trial's priority ends with its thread.
         return thread.submit(_try_on_this_thread).result()
 

@@ -177,3 +177,28 @@ def test_the_memory_of_a_mesh_includes_its_proxies(watched_run):
     mib = {row["variant"]: row["server_memory_bytes"] / 2**20 for row in rows}
     assert 30 < mib["plain"] < 200  # The gateway and the broker are two Python processes.
     assert mib[MESH] > mib["plain"] + 3
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "files", "is_obstacle"),
+    [
+        ("0::/", {}, False),
+        ("0::/user.slice/session.scope", {}, False),  # The CPU controller is off.
+        ("0::/user.slice/session.scope", {"user.slice/cpu.weight": "100"}, True),
+        ("0::/a/b", {"a/cpu.weight": "100", "a/b/cpu.weight": "10000"}, True),
+        ("0::/a/b", {"a/cpu.weight": "10000", "a/b/cpu.weight": "10000"}, False),
+        ("0::/", {"cpu.weight": "100"}, True),  # A container's cgroup looks like the root.
+        ("0::/idle", {"idle/cpu.weight": "0"}, True),
+        ("1:cpu:/", {"cpu/cpu.shares": "1024", "cpu/release_agent": ""}, False),
+        ("1:cpu:/docker/a", {"cpu/cpu.shares": "1024"}, True),
+        ("1:cpu:/a", {"cpu/a/cpu.shares": "102400"}, False),
+    ],
+)
+def test_a_cpu_cgroup_without_a_large_weight_is_an_obstacle(
+    cgroup, files, is_obstacle, monkeypatch
+):
+    texts = {"/proc/self/cgroup": cgroup, "/proc/self/status": "CapEff: ffffffffff"}
+    texts |= {f"/sys/fs/cgroup/{name}": text for name, text in files.items()}
+    monkeypatch.setattr(priority.machine, "read", lambda path: texts.get(str(path)))
+    monkeypatch.setattr(priority.os, "nice", lambda _: 0)
+    assert ("CPU cgroup" in (priority.obstacle() or "")) == is_obstacle
