@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.bench_budgets import DISTURBED
 from tests.support.bench_runs import MemoryRecord, window
 from ztransport_bench.job import Job
 from ztransport_bench.plan.settings import Settings
@@ -161,6 +162,30 @@ def test_a_short_queue_ends_a_warm_up_only_if_the_probe_had_its_rate(sent, probe
 
     warm_up.WarmUp(schedule).warm(place.cell, schedule.asked(place, 5_000), measure)
     assert len(lengths_s) == probes
+
+
+@pytest.mark.parametrize("busy_probes", [1, 100])
+def test_a_busy_moment_neither_ends_a_warm_up_nor_cancels_the_next(busy_probes, monkeypatch):
+    schedule = VirtualRun(monkeypatch, **GATE)._schedule
+    cell = Cell("tls", "custom", "open", RATE)
+    place = next(place for place in schedule.places() if place.cell == cell)
+    starved = DISTURBED | {"server_runnable_share": 1.0, "server_busy_share": 0.1}
+    lengths_s = []
+
+    def measure(spec):
+        is_busy = len(lengths_s) < busy_probes
+        lengths_s.append(spec.seconds)
+        count = round(RATE * spec.seconds)
+        result = window("tls", 0, count=count, latencies_ns=[10**8 if is_busy else 10**5] * count)
+        result |= starved if is_busy else {}
+        return [Window.of(result).changed(rate_asked=RATE, seconds=spec.seconds)]
+
+    warming = warm_up.WarmUp(schedule)
+    warming.warm(cell, schedule.asked(place, 5_000), measure)
+    assert len(lengths_s) == 2 if busy_probes == 1 else sum(lengths_s) >= warm_up.WARM_UP_S_MAX
+    lengths_s.clear()
+    warming.warm(cell, schedule.asked(place, 5_000), measure)
+    assert lengths_s
 
 
 def test_a_gate_of_a_minute_ends_on_time_with_long_sustained_load(monkeypatch):
