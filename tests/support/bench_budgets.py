@@ -25,7 +25,11 @@ def unbroken(rate, slow_ms=1, name="tls"):
     return measured(name, 5, rate, [1] * 90 + [slow_ms] * 10, seconds=20) | {"unbroken": True}
 
 
-def summary_of(rates, *more, change=lambda one: one, budget_s=0.005, **scenario):
+def summary_of(*arguments, **options):
+    return statistics.summarise(run_of(*arguments, **options))
+
+
+def run_of(rates, *more, change=lambda one: one, budget_s=0.005, **scenario):
     windows = [
         change(measured(name, block, rate, [ms] * 200))
         for block, (rate, times) in itertools.product(range(6), rates.items())
@@ -33,4 +37,4 @@ def summary_of(rates, *more, change=lambda one: one, budget_s=0.005, **scenario)
     ]
     made = manifest(CPU_US, ["custom"], blocks=6) | {"complete": True, "p99_budget_s": budget_s}
     made["scenario"] |= {"rates_asked": list(rates), **scenario}
-    return statistics.summarise(Run(Path("made"), made, [*windows, *more]))
+    return Run(Path("made"), made, [*windows, *more])

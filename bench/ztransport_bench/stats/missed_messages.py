@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Self
 
-from ztransport_bench.record import validity
+from ztransport_bench.record import Record, validity
 from ztransport_bench.record.window import Window
 from ztransport_bench.stats import metrics
 
@@ -24,6 +24,8 @@ PAUSE_MIN = 5
 """This many late messages in one window show a pause of the server, and not a rare slow call."""
 STARVED_SHARE = 0.75
 """A server that ran or waited for a core for this share of a window had no time to spare."""
+DISCONNECTIONS = frozenset({"ConnectionLost", "ConnectFailed", "UNAVAILABLE", "HTTP 502"})
+"""The errors of a message whose server has gone, also behind a proxy."""
 LATENCY_S_MAX = 3600.0
 BISECTIONS = 32
 """The search for the tightest budget starts at that latency, and halves its range this often."""
@@ -96,6 +98,12 @@ def with_continuations(windows: Iterable[Window]) -> list[Window]:
         parts.append(window)
         parts.extend(window.continuations)
     return parts
+
+
+def has_lost_server(window: Window, manifest: Record) -> bool:
+    """Whether a process crashed or a connection broke. The rest of the load then shows nothing."""
+    has_crash = any(crash["cause"] in window.reasons for crash in manifest.get("crashes", ()))
+    return has_crash or not DISCONNECTIONS.isdisjoint(window.errors)
 
 
 def is_starved(window: Window) -> bool:

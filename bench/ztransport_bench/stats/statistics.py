@@ -442,6 +442,8 @@ def _with_state(costs: Costs, scene: Scene, peak: Estimate | None, manifest: Rec
     """Judge whether a variant carried a scene's load. `peak` is its closed-loop throughput."""
     if not (scene.rate and costs.overall):  # A closed loop offers only what the server carries.
         return replace(costs, state=CARRIED if costs.completed else NOT_MEASURED)
+    if (costs.unbroken or costs.overall).has_lost_server:
+        return replace(costs, state=NOT_MEASURED, is_overloaded=False)
     share_of_peak = scene.rate / peak.median if peak else 0.0
     cpu_us = costs.server_cpu_us.median if costs.server_cpu_us else 0.0
     lacks_cpu = states.lacks_cpu(scene.rate * cpu_us / 1e6, scene.workload, manifest)

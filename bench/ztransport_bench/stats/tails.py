@@ -14,7 +14,7 @@ from ztransport_bench.record.limits import Limits
 from ztransport_bench.record.window import Window, responses_by_generation
 from ztransport_bench.stats import intervals, metrics
 from ztransport_bench.stats.intervals import Estimate
-from ztransport_bench.stats.missed_messages import LATE_SHARE, Windows, count_shed
+from ztransport_bench.stats.missed_messages import LATE_SHARE, Windows, count_shed, has_lost_server
 
 CUT_S_MIN = 5.0
 """A sustained load that was cut to less than this, and by over half, confirms no budget: it would
@@ -55,7 +55,14 @@ class Tail:
     """The completed requests whose reply was a rejection, including the `shed` ones."""
     _failed: int = 0
     """The `lost` requests that ended with an error."""
+    _has_backlog: bool = False
+    """Like `is_overloaded`, but also by the windows that had lost their server."""
     _windows: Windows = field(default_factory=Windows, repr=False, compare=False)
+
+    @property
+    def has_lost_server(self) -> bool:
+        """Whether the load fell behind only because its server had gone."""
+        return self._has_backlog and not self.is_overloaded
 
     @property
     def is_cut(self) -> bool:
@@ -94,12 +101,13 @@ def pool_windows(windows: Sequence[Window], manifest: Record, limits: Limits) ->
     outcomes = metrics.outcomes(windows)
     cpu_us = sum(map(_server_cpu_us, windows))
     judged_windows = [_without_final_wait(window) for window in windows]
+    served_windows = [window for window in judged_windows if not has_lost_server(window, manifest)]
     return Tail(
         seconds=sum(lengths_s),
         window_s=max(lengths_s),
         count=count,
         lost=outcomes["offered"] - count,
-        is_overloaded=metrics.is_overloaded(judged_windows, manifest),
+        is_overloaded=metrics.is_overloaded(served_windows, manifest),
         p50_us=p50_us,
         p99_us=p99_us,
         slowest_us=slowest_us,
@@ -110,6 +118,7 @@ def pool_windows(windows: Sequence[Window], manifest: Record, limits: Limits) ->
         _unsent=sum(window.errors.get("Unsent", 0) for window in windows),
         _rejected=sum(window.rejected or 0 for window in windows),
         _failed=outcomes["failed"],
+        _has_backlog=metrics.is_overloaded(judged_windows, manifest),
         _windows=Windows(windows),
         _planned_s=sum(window.seconds_planned for window in windows),
     )

@@ -12,13 +12,15 @@ from tests.support.bench_budgets import (
     NGINX,
     ONE_RATE,
     measured,
+    run_of,
     summary_of,
     unbroken,
 )
 from tests.support.bench_results import result_of
 from tests.support.tree import ROOT
 from ztransport_bench import cli
-from ztransport_bench.report import check_line
+from ztransport_bench.report import answer, check_line
+from ztransport_bench.result import evaluate
 
 TARGETS = {"targets": [{"name": "plain"}, {"name": "tls"}]}
 
@@ -174,3 +176,31 @@ def test_a_budget_is_confirmed_only_by_300_messages_of_sustained_load(rates, cou
     line = line_of(rates, load)
     assert line.startswith(f"Check {result}: ")
     assert ("too few samples" in line) == (count < 300)
+
+
+KILLED = {
+    "variant": "tls",
+    "cause": "broker was ended by SIGKILL",
+    "is_users": False,
+    "is_before": False,
+}
+
+
+@pytest.mark.parametrize("is_sustained", [True, False])
+@pytest.mark.parametrize(
+    ("errors", "reasons", "state"),
+    [
+        ({"ConnectionLost": 7, "Unsent": 540}, [], "not measured"),
+        ({"UNAVAILABLE": 7, "Unanswered": 540}, [], "not measured"),
+        ({"Unsent": 540}, [KILLED["cause"]], "not measured"),
+        ({"Unsent": 540}, [], "overloaded"),
+    ],
+)
+def test_a_killed_server_fails_and_is_not_called_overloaded(errors, reasons, state, is_sustained):
+    last = unbroken(1_000) if is_sustained else measured("tls", 5, 1_000, [1] * 200)
+    run = run_of({1_000: (1, 1)}, last | {"errors": errors, "reasons": reasons})
+    run.manifest["crashes"] = [KILLED] * len(reasons)
+    result = evaluate(run)
+    assert result.summary.scenes[0].of("tls").state == state
+    assert ("overloaded" in str(answer.of(result))) == (state == "overloaded")
+    assert result.check.result == "failed"
