@@ -20,6 +20,7 @@ import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
+from ztransport_bench.plan.targets import SCHEMES
 from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS, PLAIN, TWINS, VARIANTS
 from ztransport_bench.record import recorded_cores
 from ztransport_bench.record.scenario import Scenario
@@ -64,6 +65,8 @@ class Sweep:
     """Whether the server's proxy ran on the server's core."""
     has_targets: bool = False
     """Whether the variants are external endpoints."""
+    plaintext_baselines: Sequence[str] = ()
+    """The targets without TLS, if another has it. They are judged, but never recommended."""
     has_cpu_times: bool = True
     """Whether every variant's CPU time is known. That of a target needs its `pid`."""
     client: str = ""
@@ -294,6 +297,7 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         is_publishing=is_publishing,
         budget_s=summary._limits.p99_budget_s,
         has_targets=bool(scenario.targets),
+        plaintext_baselines=_plaintext_baselines(scenario),
         has_cpu_times=all(target.get("pids") for target in scenario.targets),
         client=scenario.client.get("name", ""),
         workload=workload,
@@ -304,6 +308,16 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         rejected_max=summary._limits.rejected_max,
         advisory=scenario.advisory,
     )
+
+
+def _plaintext_baselines(scenario: Scenario) -> list[str]:
+    encrypted = tuple(f"{scheme}://" for scheme, (_, has_tls) in SCHEMES.items() if has_tls)
+    names = [
+        target["name"]
+        for target in scenario.targets
+        if not target.get("url", "").startswith(encrypted)
+    ]
+    return names if len(names) < len(scenario.targets) else []
 
 
 def _choose_stated_scene(scenario: Scenario, open_loops: list[Scene]) -> Scene | None:

@@ -110,7 +110,7 @@ def compare_with_baseline(
 def ruled_out(sweep: Sweep, candidates: Mapping[str, Trials]) -> dict[str, Reason]:
     """Return the candidates that do not work, or that clearly carry less than another.
 
-    A variant that leaves a hop in plaintext rules out none that does not.
+    A variant or target that leaves a hop in plaintext rules out none that does not.
     """
     reasons = {}
     working = {}
@@ -121,7 +121,7 @@ def ruled_out(sweep: Sweep, candidates: Mapping[str, Trials]) -> dict[str, Reaso
             working[name] = trials
 
     for name, trials in working.items():
-        rivals = list(working)
+        rivals = [rival for rival in working if rival not in sweep.plaintext_baselines]
         if not sweep.has_plaintext_inside(name):
             rivals = [rival for rival in rivals if not sweep.has_plaintext_inside(rival)]
         if any(_carries_less(sweep, trials, working[rival]) for rival in rivals):

@@ -1,6 +1,7 @@
 """Chooses among the variants that carry a load.
 
-1. A variant that encrypts every hop beats any that does not.
+1. A variant that encrypts every hop beats any that does not. A target in plaintext is never
+   chosen if an encrypted one was measured.
 2. Among equals, the paired comparison of the server side's CPU time at the stated rate decides.
 3. The CPU time at full load decides in a tie, and if all fill their core at the stated rate.
 
@@ -32,6 +33,7 @@ class Choice(NamedTuple):
 
 def choose(sweep: Sweep, able: Sequence[str]) -> Choice:
     """Choose among the variants that are `able` to carry the load."""
+    able = [name for name in able if name not in sweep.plaintext_baselines]
     eligible = most_encrypted(sweep, able)
     choice = _choose_by_cpu_time(sweep, eligible)
 

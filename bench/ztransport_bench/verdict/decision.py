@@ -306,7 +306,7 @@ def _apply_sustained_load(
     ruled_out = _without(ruled_out, unsure) | refuted
 
     if sweep.has_targets:  # Targets share no handler, so one's failure says nothing of another.
-        best = best or proven
+        best = best or [name for name in proven if name not in sweep.plaintext_baselines]
     else:
         if proven and set(best).isdisjoint(proven):
             # Another variant than the chosen ones has passed, such as the fallback for a cluster.

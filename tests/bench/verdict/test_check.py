@@ -204,3 +204,34 @@ def test_a_killed_server_fails_and_is_not_called_overloaded(errors, reasons, sta
     assert result.summary.scenes[0].of("tls").state == state
     assert ("overloaded" in str(answer.of(result))) == (state == "overloaded")
     assert result.check.result == "failed"
+
+
+def targets_of(*schemes):
+    named = zip(CPU_US, schemes, strict=False)
+    return [{"name": name, "url": f"{scheme}://127.0.0.1:1", "pids": [1]} for name, scheme in named]
+
+
+@pytest.mark.parametrize(
+    ("schemes", "recommended"),
+    [
+        (("zt", "zts"), "tls"),
+        (("grpc", "grpcs"), "tls"),
+        (("zt", "zt"), "plain"),
+        (("zts", "zts"), "plain"),
+    ],
+)
+@pytest.mark.parametrize("rates", [{1_000: (1, 1)}, {1_000: (1, 1), 2_000: (1, 9)}])
+def test_a_cheaper_target_in_plaintext_is_only_the_baseline_of_an_encrypted_one(
+    schemes, recommended, rates
+):
+    loads = unbroken(max(rates), 1, "plain"), unbroken(1_000)
+    result = evaluate(run_of(rates, *loads, targets=targets_of(*schemes)))
+    assert (result.main.recommended, result.check.result) == ((recommended,), "passed")
+
+
+@pytest.mark.parametrize("rates", [{1_000: (1, 1)}, {1_000: (1, 1), 2_000: (1, 9)}])
+def test_plaintext_does_not_replace_an_encrypted_target_that_misses_its_budget(rates):
+    loads = unbroken(max(rates), 1, "plain"), unbroken(1_000, 19)
+    result = evaluate(run_of(rates, *loads, targets=targets_of("zt", "zts")))
+    assert (result.main.recommended, result.check.result) == ((), "failed")
+    assert "No target" not in str(answer.of(result))

@@ -268,7 +268,8 @@ def _targets_verdict(evidence: Evidence, load: str) -> str:
             name += f" (p50 {words.duration(point.p50_us)})"
         names.append(name)
     if not names:
-        return f"No target is shown to carry {load}."
+        kind = "encrypted target" if evidence.sweep.plaintext_baselines else "target"
+        return f"No {kind} is shown to carry {load}."
     subject = "each" if len(names) > 1 else "it"
     cost = ", with the least CPU time" if evidence.choice.losers else ""
     return f"Use {' or '.join(names)}: {subject} carries {load}{cost}."
