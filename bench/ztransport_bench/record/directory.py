@@ -19,6 +19,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from ztransport_bench.host import sudo
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.record import reformatting
 from ztransport_bench.record.file import (
@@ -129,8 +130,9 @@ class RunDirectory:
         run = cls(path, manifest, [])
         _require_unused(path)
         try:
-            path.mkdir(parents=True, exist_ok=True)
-            (path / WINDOWS).write_bytes(b"")
+            with sudo.created_for_user(path / WINDOWS):
+                path.mkdir(parents=True, exist_ok=True)
+                (path / WINDOWS).write_bytes(b"")
             run.update()
         except BaseException as error:
             if not (path / MANIFEST).exists():
@@ -243,7 +245,8 @@ def write_whole(path: Path, text: str) -> None:
 def _write_atomically(path: Path, content: bytes) -> None:
     temporary = path.with_name(f".{path.name}.new")
     try:
-        temporary.write_bytes(content)
+        with sudo.created_for_user(temporary):
+            temporary.write_bytes(content)
         temporary.replace(path)
     except BaseException:
         temporary.unlink(missing_ok=True)
@@ -423,7 +426,7 @@ def _join_lines(lines: list[bytes]) -> bytes:
 
 def _append_or_roll_back(path: Path, line: bytes) -> None:
     """Append to a file, and truncate it to its old size if the write fails."""
-    with path.open("ab", buffering=0) as file:
+    with sudo.created_for_user(path), path.open("ab", buffering=0) as file:
         size = os.fstat(file.fileno()).st_size
         try:
             unwritten = memoryview(line)

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench.host import cpu, environment
+from ztransport_bench.host import cpu, environment, sudo
 from ztransport_bench.host.placement import placement
 
 SCHEMA_VERSION = 1
@@ -69,8 +69,9 @@ def _python_build() -> str:
 
 def write(path: Path, record: Record) -> None:
     """Write a record as indented JSON, creating its folder if needed. Raises OSError."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
+    with sudo.created_for_user(path):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
 
 
 def newest(kind: str) -> Path:
