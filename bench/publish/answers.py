@@ -41,7 +41,7 @@ def added_cpu(sweep: Sweep) -> str:
         return ""
     sentences: list[str] = []
     for choice, variants in groupby(main_variants(sweep), sweep.choice_of):
-        ending = "" if sentences else " to the servers' CPU time"
+        ending = "" if sentences else " to the CPU time"
         if clauses := _clauses(scene, list(variants), ending):
             sentences.append(words.capitalised(f"{_OPENINGS[choice]}{', and '.join(clauses)}."))
     return " ".join(sentences)
@@ -59,6 +59,10 @@ def _clauses(scene: Scene, variants: Sequence[str], ending: str) -> list[str]:
     clauses: list[str] = []
     for variant in variants:
         percent = cpu_costs.added_percent(scene, variant)
-        if percent:
-            clauses.append(f"{words.named(variant)} adds {percent}{'' if clauses else ending}")
+        name = words.named(variant, scene.tls_owner)
+        end = "" if clauses else ending
+        if percent == words.CANNOT_TELL:
+            clauses.append(f"the run cannot tell what {name} adds{end}")
+        elif percent:
+            clauses.append(f"{name} adds {percent}{end}")
     return clauses

@@ -40,7 +40,7 @@ def paragraphs(record: Path, summary: Summary) -> list[str]:
         added_bytes = (byte_count - few_bytes[variant]) / (many_count - few_count)
         added_kib.append(f"{added_bytes / 1024:.0f}")
     texts_by_title = {
-        "Variant": [words.way(variant) for variant in many_bytes],
+        "Variant": [words.way(variant, sweep.tls_owner) for variant in many_bytes],
         "Encrypts": [sweep.choice_of(variant) or "nothing" for variant in many_bytes],
         f"{few_count:,} connections, MiB": [
             cells.mebibytes(few_bytes[name]) for name in many_bytes

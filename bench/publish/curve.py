@@ -51,5 +51,5 @@ def _generator_limits(sizes: Sweeps) -> Iterator[str]:
                 limited.append(variant)
         if limited:
             limiter = workload_tables.limiter(map(scene.of, limited))
-            names = words.listed([words.brief_way(variant) for variant in limited])
+            names = words.listed([words.brief_way(variant, scene.tls_owner) for variant in limited])
             yield f"{limiter} limited {names} at {size_tables.size_name(size)}."

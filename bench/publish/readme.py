@@ -13,7 +13,7 @@ from ztransport_bench.record import Record
 from ztransport_bench.record.validity import STEAL_SHARE_MAX
 from ztransport_bench.report import answer
 from ztransport_bench.report.format.markdown import quantities
-from ztransport_bench.report.text import other_workloads, recommendation_text
+from ztransport_bench.report.text import offloading, other_workloads, recommendation_text
 from ztransport_bench.result import Result
 from ztransport_bench.stats.intervals import Estimate
 
@@ -26,10 +26,12 @@ def costs(result: Result, chart: str) -> list[str]:
     remarks = [
         *recommendation_text.advice_of(summary, result.main).remarks,
         *other_workloads.sentences(summary, result.main),
+        *other_workloads.largest_loss(summary, result.main),
+        offloading.sentence(result),
     ]
     conditions = [results.place(summary), printed.caption, *printed.notes]
     verdicts = answers.advice(summary, result.main, with_evidence=False)
-    return [verdicts, " ".join(remarks), chart, table, caption, " ".join(conditions)]
+    return [verdicts, " ".join(remarks).strip(), chart, table, caption, " ".join(conditions)]
 
 
 def blocking_requests(record: Record) -> str:

@@ -66,7 +66,7 @@ def main_table(summary: Summary, *, with_changes: bool) -> list[str]:
             unit = "µs"  # The changes are in µs, so the figures are too.
         texts = []
         for variant, cell in zip(variants, column_cells, strict=True):
-            text = cells.text(cell, unit)
+            text = cells.split_text(cell, unit)
             if with_changes and (difference := _change(column.scene, variant, column.metric)):
                 text += f"<br>{difference}"
             texts.append(text)
@@ -95,9 +95,7 @@ def _main_caption(sweep: Sweep, variants: Sequence[str], all_cells: Sequence[cel
         caption.append(f"Latency and CPU time are per request, at {rate}.")
         caption.append("At higher rates, batching lowers the CPU time.")
     if summary_tables.memory_texts(sweep, variants):
-        caption.append("CPU time and resident memory include the proxies.")
-    else:
-        caption.append("CPU time includes the proxies.")
+        caption.append("The resident memory includes the proxies.")
     caption.append("± gives the 95 % confidence interval.")
     if legend := cells.legend(all_cells, sweep.baseline):
         caption.append(legend)
@@ -116,12 +114,14 @@ def _row_title(sweep: Sweep, variant: str) -> str:
 def _column_title(column: Column) -> str:
     if column.metric == st.THROUGHPUT:
         return f"Requests/s,<br>{scene_names.concurrency(column.scene) or 'at full load'}"
-    return _TITLES.get(column.metric, "Server CPU").replace(" ", "<br>")
+    if column.metric == st.SERVER_CPU:
+        return "CPU, Python<br>+ proxies"
+    return _TITLES[column.metric].replace(" ", "<br>")
 
 
 def heading(sweep: Sweep, variant: str) -> str:
     """Return a variant's display name as a heading, after its cluster's choice if it has one."""
-    name = words.way(variant)
+    name = words.way(variant, sweep.tls_owner)
     if choice := sweep.choice_of(variant):
         name = f"{choice}: {name}"
     return words.capitalised(name)
@@ -149,7 +149,7 @@ def question(sweep: Sweep, unit: str) -> list[str]:
 def captioned_table(sweep: Sweep, unit: str) -> list[str]:
     """Return a workload's table of changes from plaintext, and the caption below it."""
     variants = _without_controls(sweep)
-    texts_by_title = {"Variant": [words.way(variant) for variant in variants]}
+    texts_by_title = {"Variant": [words.way(variant, sweep.tls_owner) for variant in variants]}
     if sweep.is_cluster:
         texts_by_title["Encrypts"] = [sweep.choice_of(name) or "nothing" for name in variants]
     text_column_count = len(texts_by_title)
@@ -185,14 +185,18 @@ def _caveats(sweep: Sweep) -> Iterator[str]:
     yield from doubts([costs for scene in (stated, closed) if scene for costs in scene.costs])
     if stated:
         for state, effect in _EFFECTS.items():
-            names = [words.named(name) for name in variants if stated.obstacle(name) == state]
+            names = [
+                words.named(name, sweep.tls_owner)
+                for name in variants
+                if stated.obstacle(name) == state
+            ]
             if names:
                 yield f"That rate {effect} {words.listed(names)}."
     if closed:
         limited = [name for name in variants if workload_tables.is_generator_bound(closed, name)]
         if limited:
             limiter = workload_tables.limiter(closed.of(variant) for variant in limited)
-            names = [words.brief_way(variant) for variant in limited]
+            names = [words.brief_way(variant, sweep.tls_owner) for variant in limited]
             yield f"{limiter} limited the rate of {words.listed(names)}."
 
 

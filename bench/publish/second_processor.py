@@ -74,7 +74,8 @@ def paragraphs(published: Summary, others: Sequence[OtherRun]) -> list[str]:
         for variant in _common_variants(summaries):
             ratios = [_ratio_cell(scene, variant, figure.metric) for scene in figure.scenes]
             all_cells += ratios
-            rows.append([title, words.way(variant), *(_ratio_text(cell) for cell in ratios)])
+            name = words.way(variant, summaries[0].scenario.tls_owner)
+            rows.append([title, name, *(_ratio_text(cell) for cell in ratios)])
             title = ""
     headers = ["Ratio to plaintext", "Variant"]
     for letter, summary in zip(letters, summaries, strict=True):

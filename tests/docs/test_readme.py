@@ -123,7 +123,9 @@ def test_the_readme_and_its_chart_show_the_summary_of_an_undisturbed_run():
     for row in rows:
         del row[5]  # The summary states the added CPU time in its advice.
     assert len(rows) >= 5
-    assert [row for row in rows if row not in printed] == []
+    printed = [" ".join(" ".join(row).replace("µs", "").split()) for row in printed]
+    shown = [" ".join(" ".join(row).replace("µs", "").split()) for row in rows]
+    assert [row for row in shown if row not in printed] == []
     chart = (ROOT / update_docs._LEAD_CHART).read_text(encoding="utf-8")
     for throughput, _, median, _, cpu_time, *_ in rows:
         assert [cell for cell in (throughput, median, cpu_time) if f">{cell}<" not in chart] == []

@@ -327,7 +327,7 @@ def speed_ratio(sides: Sequence[Side], gauge: str) -> Estimate | None:
 def figure(costs: Costs, metric: str) -> Estimate | None:
     """A variant's figure for one of `METRICS`."""
     figures = {st.THROUGHPUT: costs.throughput, st.CPU: costs.server_cpu_us, st.P50: costs.p50_us}
-    return figures.get(metric, costs.p99_us)
+    return figures.get(metric, costs.undisturbed_p99_us)
 
 
 def metrics_of(scene: Scene) -> Sequence[str]:

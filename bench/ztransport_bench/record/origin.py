@@ -16,6 +16,14 @@ def measured_commit(manifest: Record, digits: int | None = None) -> str | None:
     return f"{commit}-dirty" if code.get("commit_is_dirty") else commit
 
 
+def server(manifest: Record) -> str | None:
+    """Name the software that served the load, and so whose TLS it was; None for targets."""
+    scenario = scenario_of(manifest)
+    if scenario.targets:
+        return None
+    return scenario.program or scenario.custom.get("server") or "ztransport"
+
+
 def workload_description(manifest: Record, workload: str) -> Record:
     """Return the description of one of the user's workloads; empty for a preset."""
     scenario = scenario_of(manifest)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 
+from ztransport_bench.plan.variants import GATEWAY_TLS
 from ztransport_bench.record.file import Record
 
 
@@ -77,6 +78,22 @@ class Scenario:
         """The user's client of `--client`; empty if the built-in load generator made the load."""
         client: Record = self.custom.get("client", {})
         return client
+
+    @property
+    def program(self) -> str:
+        """The name of the program that `--command` starts; empty for any other server."""
+        return str(self.custom["handler"]["name"]) if self.custom.get("commands") else ""
+
+    @property
+    def tls_owner(self) -> str:
+        """The name of the server in "TLS in uvicorn"; empty if "the process" is clear enough."""
+        has_tls_in_gateway = GATEWAY_TLS in self.variants and not self.targets
+        return self.program or ("ztransport" if has_tls_in_gateway else "")
+
+    @property
+    def is_http(self) -> bool:
+        """Whether the load is the built-in one of HTTP/1.1."""
+        return self.custom.get("protocol") == "http"
 
     @property
     def has_pids(self) -> bool:

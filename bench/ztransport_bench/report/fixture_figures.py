@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from typing import Any
 
+from ztransport_bench.report import json_document
 from ztransport_bench.stats.statistics import Costs, Scene
 from ztransport_bench.verdict.judged import Judged
 
@@ -23,7 +23,9 @@ def figures_of(scene: Scene, costs: Costs) -> dict[str, Any]:
 
 def capacity_figures(judged: Judged, variant: str) -> dict[str, Any]:
     """Flatten a variant's capacity and rate to plan with, where the run has them."""
-    capacity = asdict(judged.capacity[variant]) if variant in judged.capacity else {}
+    capacity = (
+        json_document.capacity(judged.capacity[variant]) if variant in judged.capacity else {}
+    )
     figures = {f"capacity_{name}": value for name, value in capacity.items()}
     trials = judged.evidence.trials.get(variant)
     if trials and (capacity or trials.sustained):

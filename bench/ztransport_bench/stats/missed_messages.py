@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
 from ztransport_bench.record import Record, validity
 from ztransport_bench.record.window import Window
@@ -64,9 +64,6 @@ class Windows:
 
     def __iter__(self) -> Iterator[Window]:
         return iter(self._windows)
-
-    def __deepcopy__(self, _: object) -> Self:  # `Summary.as_json` would copy the whole record.
-        return self
 
 
 def count_shed(window: Window) -> int:

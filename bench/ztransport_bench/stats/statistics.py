@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from statistics import median_low
 from typing import Any
@@ -153,11 +153,11 @@ class Costs:
     `cores` is the CPU use of all roles, `server_cores` that of the server's side, and `limited_by`
     the bottleneck of a closed loop. Of the messages `offered` in all windows, some were `rejected`,
     some `failed`, and some were `unfinished` when the generator gave up on them. `statuses` counts
-    the gRPC statuses other than OK by name.
+    the gRPC or HTTP statuses that are no success, by name.
 
     The `added_` figures are the paired differences from plaintext. In open loop, `overall` pools
     the interleaved windows with none left out, and `unbroken` is the variant's sustained load. At
-    high priority, the p99 of `overall` leaves out the disturbed windows, as `p99_us` does.
+    high priority, the p99 of `overall` leaves out the disturbed windows.
     """
 
     variant: str
@@ -184,6 +184,9 @@ class Costs:
     server_cpu_us: Estimate | None = None
     p50_us: Estimate | None = None
     p99_us: Estimate | None = None
+    """The p99 of `overall`, which reports show, and by which short windows meet a budget."""
+    undisturbed_p99_us: Estimate | None = None
+    """The p99 without the windows that other programs disturbed, by which variants compare."""
     send_delay_us: dict[float, float | None] = field(default_factory=dict)
     offered: int = 0
     rejected: int = 0
@@ -213,11 +216,6 @@ class Costs:
         return self.rejected / max(1, self.offered)
 
     @property
-    def _judged_p99_us(self) -> Estimate | None:
-        """The p99 that reports show, and by which short windows meet a budget."""
-        return self.overall.p99_interval if self.overall else None
-
-    @property
     def is_thin(self) -> bool:
         """Whether fewer than half of this variant's repetitions can be paired with the baseline."""
         return self.blocks_counted < BLOCK_SHARE_MIN * self.blocks
@@ -242,6 +240,13 @@ class Scene:
     """The variant that the others are compared with."""
     has_high_priority: bool = False
     """Whether a high priority kept other programs from the cores, so that p99s compare."""
+    program: str = ""
+    """The name of the program that `--command` starts; empty for any other server."""
+    tls_owner: str = ""
+    """The name of the server in "TLS in uvicorn"; empty if "the process" is clear enough."""
+    offloads: list[Comparison] = field(default_factory=list)
+    """In closed loop, the CPU time of the process that clients reach: behind each proxy that
+    terminates TLS, divided by that with its own TLS."""
 
     @property
     def has_targets(self) -> bool:
@@ -321,8 +326,7 @@ class Summary:
     """The statistics of a whole run, from which every report is made.
 
     `windows` counts the interleaved windows, of which some were `invalid`, `disturbed` by other
-    work or `throttled` by a CPU quota. `cut` describes any damage to the record. `as_json` leaves
-    out the fields with an underscore.
+    work or `throttled` by a CPU quota. `cut` describes any damage to the record.
     """
 
     manifest: Record
@@ -352,24 +356,14 @@ class Summary:
         """The experiment that the manifest describes."""
         return scenario_of(self.manifest)
 
-    def as_json(self) -> dict[str, Any]:
-        """Return the summary as dictionaries and lists, ready for JSON.
-
-        As in the CSV file, a sustained load at a rate of its own is a scene with one variant. The
-        manifest states the limits that were applied.
-        """
+    @property
+    def all_scenes(self) -> list[Scene]:
+        """The scenes, and among them each sustained load at a rate of its own."""
         workloads = self.scenario.workloads
-        scenes = sorted(
+        return sorted(
             [*self.scenes, *self._sustained_loads],
             key=lambda scene: _scene_order(workloads, scene.workload, scene.load, scene.rate),
         )
-        limits = {key: limit for key, limit in self._limits._asdict().items() if limit is not None}
-        shown = replace(self, manifest=self.manifest | limits, scenes=scenes)
-        return asdict(shown, dict_factory=_public_fields)
-
-
-def _public_fields(fields: list[tuple[str, Any]]) -> dict[str, Any]:
-    return {name: value for name, value in fields if not name.startswith("_")}
 
 
 def summarise(run: Run, limits: Limits | None = None) -> Summary:
@@ -549,14 +543,22 @@ def _summarise_scene(run: Run, windows: Sequence[Window], limits: Limits) -> Sce
     title = scenario.titles.get(workload, workload)
     is_raised = all(window.high_priority for window in windows)
     scene = Scene(workload, title, load, rate, all_costs, floors, comparisons, baseline, is_raised)
-    return replace(scene, costs=[_with_additions(scene, costs) for costs in all_costs])
+    return replace(
+        scene,
+        costs=[_with_additions(scene, costs) for costs in all_costs],
+        program=scenario.program,
+        tls_owner=scenario.tls_owner,
+        offloads=[] if rate or scenario.targets else list(_compare_offloads(rows)),
+    )
 
 
 def _summarise_sustained_load(run: Run, window: Window, limits: Limits) -> Scene:
     """Summarise a sustained load as a scene with one variant and one window."""
     # The run's windows are left out, or this one would be found in them and counted twice.
     scene = _summarise_scene(replace(run, windows=[]), [window], limits)
-    return replace(scene, costs=[replace(costs, unbroken=costs.overall) for costs in scene.costs])
+    # `p99_us` is that of short windows, and there were none at this rate.
+    all_costs = [replace(costs, unbroken=costs.overall, p99_us=None) for costs in scene.costs]
+    return replace(scene, costs=all_costs)
 
 
 def _find_sustained_loads(run: Run, like: Window) -> list[Window]:
@@ -635,6 +637,20 @@ def _compare_variants(
             verdict = intervals.verdict(ratio, control)
             finding = intervals.finding(ratio, control)
             yield Comparison(kind, metric, over, base, ratio, verdict, finding)
+
+
+def _compare_offloads(rows: Mapping[str, Row]) -> Iterator[Comparison]:
+    """Compare the work of the process that would terminate TLS, with a proxy and without."""
+    own_tls = next((name for name in (GATEWAY_TLS, TLS) if name in rows), None)
+    if own_tls is None:
+        return
+    role = "gateway" if rows[own_tls].mean("gateway") else "broker"
+    control = rows[TWIN_1].over(rows[PLAIN], role) if TWIN_1 in rows and PLAIN in rows else None
+    for name, row in rows.items():
+        if name.startswith(PROXY_TLS) and (ratio := row.over(rows[own_tls], role)):
+            verdict = intervals.verdict(ratio, control)
+            finding = intervals.finding(ratio, control)
+            yield Comparison(HEADLINE, role, name, own_tls, ratio, verdict, finding)
 
 
 def _pairs_to_compare(variants: Sequence[str], baseline: str) -> list[tuple[str, str, str]]:
@@ -767,6 +783,7 @@ class Row:
         latencies = {metric: latency.estimate() for metric, latency in self.latencies.items()}
         all_windows = missed_messages.with_continuations([*windows, *sustained_loads])
         outcomes = metrics.outcomes(all_windows)
+        overall = self._pool_windows(limits)
         utilisation = metrics.utilisation(used, self._manifest) if used else {}
 
         if windows[0].load == "closed":  # A closed loop has no send delay.
@@ -795,11 +812,12 @@ class Row:
             in_flight=windows[0].in_flight,
             p50_us=latencies.get(P50),
             p90_us=latencies.get(P90),
-            p99_us=latencies.get(P99),
+            p99_us=overall.p99_interval if overall else None,
+            undisturbed_p99_us=latencies.get(P99),
             response_us=_percentiles_us(self._response),
             service_us=_percentiles_us(service),
             send_delay_us=_percentiles_us(send_delay),
-            overall=self._pool_windows(limits),
+            overall=overall,
             unbroken=tails.pool_windows(sustained_loads, self._manifest, limits),
             _is_mostly_late=utilisation.get("is_overloaded", False),
             **outcomes,

@@ -95,6 +95,11 @@ class Sweep:
     """The share of rejections that the user allows."""
     advisory: Sequence[str] = ()
     """The variants that inform the advice, but that no verdict is about."""
+    program: str = ""
+    """The name of the program that `--command` starts; empty for any other server."""
+    tls_owner: str = ""
+    """The name of the server in "TLS in uvicorn"; empty if "the process" is clear enough."""
+    is_http: bool = False
 
     @property
     def is_searched(self) -> bool:
@@ -125,7 +130,9 @@ class Sweep:
     @property
     def noun(self) -> str:
         """What the reports call the things that were sent."""
-        is_calling = self.is_cluster or self.workload == MANY_CLIENTS
+        is_calling = (
+            self.is_cluster or self.is_http or self.program or self.workload == MANY_CLIENTS
+        )
         return "requests" if is_calling and not self.is_publishing else "messages"
 
     @property
@@ -307,6 +314,9 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         rates_asked=len(scenario.rates_asked),
         rejected_max=summary._limits.rejected_max,
         advisory=scenario.advisory,
+        program=scenario.program,
+        tls_owner=scenario.tls_owner,
+        is_http=scenario.is_http,
     )
 
 
@@ -361,7 +371,7 @@ def tail_metric(scenes: Iterable[Scene]) -> str:
     At normal priority, other programs decide a p99, and only the p90 repeats.
     """
     for scene in scenes:
-        has_p99 = all(costs.p99_us for costs in scene.costs if costs.completed)
+        has_p99 = all(costs.undisturbed_p99_us for costs in scene.costs if costs.completed)
         if not (scene.has_high_priority and has_p99):
             return st.P90
     return st.P99

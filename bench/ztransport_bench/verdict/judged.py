@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field, fields
-from typing import Any
+from dataclasses import dataclass, field, fields
 
 from ztransport_bench._public import public
 from ztransport_bench.stats.sweep import Sweep
@@ -14,7 +13,7 @@ from ztransport_bench.verdict.choice_rules import Choice
 from ztransport_bench.verdict.rate_rules import Point
 from ztransport_bench.verdict.rate_trials import Trials
 
-__all__ = ["Capacity", "Choice", "Decision", "Evidence", "Judged", "Point", "as_json"]
+__all__ = ["Capacity", "Choice", "Decision", "Evidence", "Judged", "Point"]
 
 
 @public
@@ -102,15 +101,3 @@ class Judged(Decision):
     def rejected_share(self) -> float | None:
         """The share of rejections if they are why nothing is recommended; otherwise None."""
         return None if self.recommended else self.evidence.rejected_share
-
-
-def as_json(decision: Decision) -> dict[str, Any]:
-    """Return a decision as dictionaries and lists."""
-    return {
-        "recommended": list(decision.recommended),
-        "ruled_out": {name: asdict(reason) for name, reason in decision.ruled_out.items()},
-        "inconclusive": {name: asdict(reason) for name, reason in decision.inconclusive.items()},
-        "capacity": {name: asdict(capacity) for name, capacity in decision.capacity.items()},
-        "sustained_rate": decision.sustained_rate,
-        "first_hop": list(decision.first_hop),
-    }

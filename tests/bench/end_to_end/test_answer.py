@@ -1,6 +1,7 @@
 """The summary, the recommendation and the CSV, on synthetic runs with known costs."""
 
 import csv
+import html
 import itertools
 import re
 import subprocess
@@ -59,9 +60,9 @@ def test_the_summary_shows_throughput_and_the_highest_rate_that_all_variants_sus
     found = answer.of(result_of(summary))
     assert "latency at 20,000/s" in str(found)
     throughput, median, *_, cpu = printed_row(found, "TLS in the process")
-    assert (throughput, median, cpu) == ("201,000", "100 µs", "4.99 µs")
+    assert (throughput, median, cpu) == ("201,000", "100 µs", "4.99")
     assert printed_row(found, "plaintext")[:2] == ["251,000", "80 µs"]
-    assert printed_row(found, "plaintext again (control)")[0] == "250,000"
+    assert rows_of(found.sections[0].grid)["plaintext again (control)"]["at full load"] == "250,000"
     assert printed_row(found, "TLS at nginx")[0] == "100,000"
     plain, proxy = found.sentences
     assert plain.startswith("Against plaintext, TLS in the process carries 20 % fewer messages/s (")
@@ -192,11 +193,9 @@ def default_run(change=lambda one: one, **facts):
 
 def test_a_run_of_several_workloads_has_a_row_for_each_variant_and_for_each_other_workload():
     found = default_run()
-    assert "It adds 25 % ±1 to the servers' CPU time, and TLS at nginx adds 250 % ±1." in (
-        found.recommendation
-    )
+    assert "It adds 25 % ±1 to the CPU time, and nginx adds 250 % ±1." in (found.recommendation)
     variants, others = (rows_of(section.grid) for section in found.sections)
-    assert list(variants["plaintext"].values()) == ["83,300", "120 µs", "120 µs", "12.0 µs"]
+    assert list(variants["plaintext"].values()) == ["83,300", "120 µs", "120 µs", "12.0", ""]
     assert list(variants["TLS at nginx"].values()) == ["23,800", "420 µs", "421 µs", "42.0 µs"]
     assert others["new connection, 128 B, 16 at a time"]["TLS"] == "2,850"
     assert re.search(r"load generator, not the server, [^.]* connection[^.]*: plain", found.caption)
@@ -273,7 +272,7 @@ def test_the_conditions_line_names_cores_cpu_quota_processor_and_cipher():
     assert ["emulated" in found.notes[0], "built-in relay" in found.notes[1]] == [True, True]
 
 
-def test_the_summary_has_every_row_and_note_within_80_columns():
+def test_a_summary_with_too_much_to_say_fits_the_screen_and_the_page_has_the_rest():
     windows = [
         window(name, 0, costs={"broker": 19.9}, workload=work, load=kind)
         for name in variants.VARIANTS
@@ -282,12 +281,16 @@ def test_the_summary_has_every_row_and_note_within_80_columns():
     ]
     skipped = {f"proxy-tls:{number}": f"{number} long " * 40 for number in range(6)}
     found = of_windows(windows, label="long " * 40, skipped=skipped)
-    lines, text = str(found).splitlines(), " ".join(str(found).split())
+    lines = str(found).splitlines()
+    assert len(lines) <= 23
+    assert "The page has more." in " ".join(lines)
+    text = " ".join(html.unescape(found._repr_html_()).split())
     assert max(map(len, lines)) <= 80
     for part in (found.title, found.recommendation, *found.caption.split(". "), *found.notes):
         assert " ".join(part.split()) in text
-    for name, *_ in (row for one in found.sections for row in one.grid.rows):
-        assert any(line.startswith(name) for line in lines)
+    assert len(found.sections[0].grid.rows) > len(lines) / 2
+    for name in ("plaintext", "TLS in ztransport"):
+        assert any(line.startswith(f"{name}  ") for line in lines)
 
 
 def test_a_report_prints_on_an_ascii_only_terminal(record):

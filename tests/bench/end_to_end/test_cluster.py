@@ -238,7 +238,7 @@ def test_one_disturbed_window_makes_the_summary_rough_only_if_a_figure_uses_it(w
     first.update(valid=False, reasons=["generator-bound: send delay p99 2.4 ms > 2 ms"])
     summary = statistics.summarise(run)
     text = str(answer.of(result_of(summary)))
-    assert ("busy" in text, "Rough" in text) == (work == "cluster-echo", is_used)
+    assert ("busy" in text, "rough" in text.lower()) == (work == "cluster-echo", is_used)
     assert "rough: with disturbed windows" in verbose.details(result_of(summary))
 
 
@@ -270,7 +270,7 @@ def test_the_summary_gives_the_added_cpu_time_and_then_what_it_means():
     text = " ".join(screen().split())
     for part in (
         "Use TLS in the process on every hop,",
-        "It adds 20 % ±1 to the servers' CPU time.",
+        "It adds 20 % ±1 to the CPU time.",
         "The servers had 1 core, shared with their proxies.",
         "median p90",
     ):

@@ -211,7 +211,7 @@ def test_a_clusters_page_leads_with_the_chart_which_replaces_the_paths(cluster_t
 def test_a_group_is_a_heading_in_the_table_and_its_variants_are_indented(cluster_text):
     assert (
         '<tr class="group"><th colspan="5">Every hop encrypted</th></tr>\n'
-        '<tr class="member"><td data-name="">TLS in the processes</td>'
+        '<tr class="member"><td data-name="">TLS in ztransport</td>'
     ) in cluster_text
 
 

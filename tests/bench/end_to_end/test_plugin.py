@@ -102,7 +102,7 @@ def test_without_pytest_benchmark_the_plugin_prints_the_summary_and_fills_junit_
     assert done.returncode == 0, done.stdout
     assert f"{TESTS} passed" in done.stdout
     assert "what encryption costs" in done.stdout
-    assert "to the servers' CPU time" in " ".join(done.stdout.split())
+    assert "to the CPU time" in " ".join(done.stdout.split())
     page = re.search(r"^Page: (.*)$", done.stdout, re.MULTILINE)
     assert page is not None
     assert Path(page[1]).is_file()
@@ -201,7 +201,7 @@ def test_a_variant_measured_only_on_a_busy_machine_passes_with_a_result_marked_r
     )
     assert done.returncode == 0, done.stdout
     assert f"{TESTS} passed" in done.stdout
-    assert "Rough: the machine was busy" in " ".join(done.stdout.split())
+    assert "The machine was busy, so the figures are rough" in " ".join(done.stdout.split())
     assert len(found) == CELLS
     assert all(one["extra_info"]["open_rough"] for one in found)
 

@@ -12,7 +12,7 @@ from ztransport_bench.host.errors import HandlerError
 from ztransport_bench.plan.planning import profile_of
 from ztransport_bench.plan.settings import Settings
 from ztransport_bench.plan.variants import VARIANTS
-from ztransport_bench.report import answer, budget, export, provisional
+from ztransport_bench.report import answer, budget, export, json_document, provisional
 from ztransport_bench.report.charts import plots
 from ztransport_bench.report.verbose import details
 from ztransport_bench.run import runner
@@ -115,7 +115,10 @@ def test_every_output_names_background_work_but_not_an_idle_nodes_timers(cpu_s, 
     ):
         assert ("Background work" in text) == bool(share)
     assert ("a message was 24 µs" in budget.recommendation(result_of(summary))) == bool(share)
-    row, stored = export.rows(result_of(summary))[1], json.loads(json.dumps(summary.as_json()))
+    row, stored = (
+        export.rows(result_of(summary))[1],
+        json.loads(json.dumps(json_document.of(result_of(summary)))),
+    )
     assert row["background_share"] == stored["background_share"] == pytest.approx(share)
     assert row["unbroken_server_cpu_us"] == 24
 

@@ -216,7 +216,9 @@ def test_a_run_measured_entirely_on_a_busy_machine_gives_a_rough_result_in_every
     assert "% more server CPU" in sentence
     assert "busy machine" in answer.of(result_of(summary)).conditions
     assert "rough: with disturbed windows" in verbose.details(result_of(summary))
-    assert "Rough: the machine was busy" in page.render(Result(runs.run, summary))
+    assert "The machine was busy, so the figures are rough" in page.render(
+        Result(runs.run, summary)
+    )
     assert np.median(runs.where(variant="tls", counts=True)["cpu_us"]) == pytest.approx(
         4.6, rel=0.2
     )

@@ -18,7 +18,7 @@ from ztransport_bench.plan.planning import RATE_MAX, profile_of
 from ztransport_bench.plan.settings import Settings
 from ztransport_bench.record import Run, RunDirectory
 from ztransport_bench.record.window import Window
-from ztransport_bench.report import budget, page
+from ztransport_bench.report import budget, json_document, page
 from ztransport_bench.report.charts import plots
 from ztransport_bench.report.format import words
 from ztransport_bench.result import Result, evaluate
@@ -29,7 +29,6 @@ from ztransport_bench.stats import staircase_steps, statistics
 from ztransport_bench.stats.sweep import main_sweep
 from ztransport_bench.testbed.hosts import Hosts
 from ztransport_bench.verdict.decision import decide
-from ztransport_bench.verdict.judged import as_json
 
 NGINX = "proxy-tls:nginx"
 CAPACITIES = {"plain": 50_000, "tls": 40_000, "mtls": 40_000, NGINX: 10_000}
@@ -174,7 +173,7 @@ def test_the_decision_is_one_immutable_value_in_json_and_in_the_answer(tmp_path,
         record.append(one)
     assert main(["report", str(tmp_path), "--json"]) == 0
     shown, found = json.loads(capsys.readouterr().out)["decision"], answer(load(tmp_path)).decision
-    assert shown == json.loads(json.dumps(as_json(found), allow_nan=False))
+    assert shown == json.loads(json.dumps(json_document.decision(found), allow_nan=False))
     assert shown["capacity"]["tls"].keys() == {"rate", "share", "share_low", "share_high"}
     assert pickle.loads(pickle.dumps(found)) == found
     with pytest.raises(TypeError, match="cannot be changed"):
@@ -188,7 +187,7 @@ def test_the_decision_is_one_immutable_value_in_json_and_in_the_answer(tmp_path,
 
 def test_json_has_the_sustained_load_at_a_rate_that_no_other_variant_had():
     summary = sustain(searched(blocks=2))
-    scenes, rate = summary.as_json()["scenes"], decide(summary).sustained_rate
+    scenes, rate = json_document.of(result_of(summary))["scenes"], decide(summary).sustained_rate
     found = [
         (one["rate"], own["variant"]) for one in scenes for own in one["costs"] if own["unbroken"]
     ]

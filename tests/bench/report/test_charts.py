@@ -65,7 +65,7 @@ def test_the_leading_chart_has_the_summarys_rows_with_their_paths_and_without_th
         assert (
             "|plaintext|client|gateway|broker|10,000|1.00 ms|100 µs"
             "|Every hop encrypted"
-            "|TLS in the processes|client|gateway|broker|8,000|1.00 ms ~|125 µs"
+            "|TLS in ztransport|client|gateway|broker|8,000|1.00 ms ~|125 µs"
             "|nginx mesh|client|nginx|gateway|nginx|nginx|broker|3,570|1.00 ms ~|280 µs"
             "|First hop only"
             "|TLS in the gateway|client|gateway|broker|9,090|1.00 ms ~|110 µs"

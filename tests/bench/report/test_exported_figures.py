@@ -1,12 +1,15 @@
-"""Every figure of the CSV file and the DataFrame is the report's, for all stored records."""
+"""One name has one value: on the page, in CSV, in JSON and in a DataFrame, for every record."""
 
+import csv
+import json
 import re
 
+import pandas as pd
 import pytest
 
 from tests.support.tree import ROOT
 from ztransport_bench import answer, load, results
-from ztransport_bench.report import export
+from ztransport_bench.report import export, json_document
 from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.tables import summary_tables, variant_tables
 from ztransport_bench.report.text import capacity_text
@@ -25,14 +28,14 @@ CSV_COLUMNS = {
 }
 P99 = "p99 (95 % interval)"
 IN_TABLE = {
-    "messages_per_second": ("messages/s", "achieved/s"),
+    "messages_per_second": ("messages/s", "requests/s", "achieved/s"),
     "bytes_per_second": ("MB/s",),
     "p50_us": ("p50",),
     "p90_us": ("p90",),
     "p99_us": (P99,),
     "send_delay_p50_us": ("generator's delay, p50",),
     "server_cpu_us_per_message": ("server CPU µs/message",),
-    "server_process_us_per_message": ("broker",),
+    "server_process_us_per_message": ("broker", "uvicorn"),
     "client_cpu_us_per_message": ("generator",),
     "followers_us_per_message": ("followers' part",),
     "server_cores": ("server cores",),
@@ -49,12 +52,34 @@ SCALES = {"MB/s": 1e6, "server MiB": 2**20}
 CHECKED_APART = r"p99_(low|high)_us|overall_p99_us|(added|capacity|throughput_ratio)(_.*)?"
 IN_NO_TABLE = {
     *("label", "workload", "title", "variant", "load", "offered_rate", "in_flight", "side"),
+    "server",
     *("begun_at", "processor", "commit", "payload_bytes", "verdict", "finding", "limited_by"),
     *("overloaded", "server_saturated", "generator_saturated", "rough", "state", "statuses"),
     *("cores", "cpu_us_per_message", "offered", "background_share", "sustained_rate"),
     *("unbroken_seconds", "unbroken_slowest_us"),
 }
 """The columns that describe a row, or whose figures reports have in no table of a load."""
+IN_JSON = {
+    "messages_per_second": "throughput.median",
+    **{f"{name}_us": f"{name}_us.median" for name in ("p50", "p90", "p99", "added_p50")},
+    **{f"p99_{end}_us": f"p99_us.{end}" for end in ("low", "high")},
+    **{f"added_p50_{end}_us": f"added_p50_us.{end}" for end in ("low", "high")},
+    **{f"added_server_cpu_{end}_us": f"added_server_cpu_us.{end}" for end in ("low", "high")},
+    "added_server_cpu_us": "added_server_cpu_us.median",
+    "cpu_us_per_message": "cpu_us.median",
+    "server_cpu_us_per_message": "server_cpu_us.median",
+    "server_process_us_per_message": "role_cpu_us.broker",
+    "client_cpu_us_per_message": "role_cpu_us.generator",
+    "followers_us_per_message": "followers_cpu_us",
+    "overall_p99_us": "overall.p99_us",
+    **{f"unbroken_{name}": f"unbroken.{name}" for name in ("seconds", "p99_us", "slowest_us")},
+    "unbroken_server_cpu_us": "unbroken.server_cpu_us",
+    **{name: name for name in ("cores", "server_cores", "bytes_per_second", "in_flight")},
+    **{name: name for name in ("offered", "rejected", "failed", "unfinished")},
+    "server_memory_bytes": "server_memory_bytes",
+    "blocks": "blocks_counted",
+}
+"""The figures of the CSV file, with their places in an item of `costs` in JSON."""
 
 
 @pytest.fixture(
@@ -103,6 +128,47 @@ def test_each_figure_of_a_loads_table_is_exported_and_none_that_the_table_withho
             bounds = numbers_in(shown[P99])[1:] or [None, None]
             assert [row["p99_low_us"], row["p99_high_us"]] == bounds
             assert row["p99_us"] in (None, row["overall_p99_us"])
+
+
+def figure_at(costs, path):
+    for key in path.split("."):
+        costs = (costs or {}).get(key)
+    return costs
+
+
+def test_page_csv_json_and_data_frame_have_the_same_figures(runs, tmp_path):
+    export.write_csv(tmp_path / "figures.csv", runs._result)
+    with (tmp_path / "figures.csv").open(encoding="utf-8", newline="") as file:
+        in_csv = list(csv.DictReader(file))
+    frame = pd.DataFrame(results(runs))
+    document = json.loads(json.dumps(json_document.of(runs._result), allow_nan=False))
+    in_json = {
+        (scene["workload"], scene["rate"], costs["variant"]): costs
+        for scene in document["scenes"]
+        for costs in scene["costs"]
+    }
+    assert len(in_csv) == len(frame) == len(in_json)
+    for line, row, (_, series) in zip(in_csv, results(runs), frame.iterrows(), strict=True):
+        costs = in_json[row["workload"], row["offered_rate"], row["variant"]]
+        assert (line["server"] or None) == row["server"] == document["server"]
+        assert line["state"] == series["state"] == costs["state"]
+        for name, path in IN_JSON.items():
+            figure = figure_at(costs, path)
+            if line[name]:
+                assert float(line[name]) == pytest.approx(series[name], abs=1e-4), name
+            else:
+                assert pd.isna(series[name]), name
+            if line[name] and figure is not None:
+                assert series[name] == pytest.approx(figure), name
+        if row["offered_rate"]:
+            assert (figure_at(costs, "p99_us.median") is None) == (row["p99_us"] is None)
+
+    for row, shown in shown_rows(runs, variant_tables.costs):
+        costs = in_json[row["workload"], row["offered_rate"], row["variant"]]
+        for name in IN_TABLE.keys() & IN_JSON.keys():
+            for heading in shown.keys() & set(IN_TABLE[name]):
+                on_page, *_ = numbers_in(shown[heading], SCALES.get(heading, 1)) or [None]
+                assert figure_at(costs, IN_JSON[name]) == on_page, (name, row)
 
 
 def test_the_exported_changes_from_the_baseline_are_the_pages(runs):

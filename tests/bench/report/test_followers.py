@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bench_results import compared, result_of
+from tests.support.bench_results import compared, in_full, result_of
 from tests.support.bench_runs import manifest, window
 from ztransport_bench.cli import main
 from ztransport_bench.record import Run, RunDirectory
@@ -46,7 +46,7 @@ def text_of(run):
 
 def test_the_result_shows_the_followers_part_and_that_all_brokers_share_a_host():
     run = run_of()
-    summary, text = statistics.summarise(run), text_of(run)
+    summary, text = statistics.summarise(run), in_full(evaluate(run))
     row = export.rows(result_of(summary))[0]
     assert row["server_cpu_us_per_message"] == pytest.approx(400)
     assert row["followers_us_per_message"] == pytest.approx(200)

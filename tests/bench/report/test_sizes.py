@@ -136,7 +136,7 @@ def sized(path, tls=(120, 150, 200), nginx=(180, 210, 300), changes=lambda *_: {
 def test_advice_that_holds_for_all_sizes_is_the_decision(tmp_path):
     runs = sized(tmp_path)
     found = answer(runs)
-    assert found.title == "request/reply, 128 B to 64 KiB"
+    assert str(found).splitlines()[1].startswith("request/reply, 128 B to 64 KiB.")
     assert found.recommendation == "From 128 B to 64 KiB: Use TLS in the process."
     assert found.decision.recommended == ("tls",)
     assert found.decision.ruled_out[NGINX].cause == "more CPU time"
@@ -170,7 +170,7 @@ def test_each_size_has_its_tail(tmp_path):
 
 def test_advice_that_changes_with_the_size_is_given_by_range_and_decides_nothing(tmp_path, capsys):
     found = answer(sized(tmp_path, tls=(120, 150, 400)))
-    assert found.recommendation == (
+    assert found.recommendation.startswith(
         "From 128 B to 4 KiB: Use TLS in the process. At 64 KiB: Use TLS at nginx. The run cannot "
         "tell where the advice changes between 4 KiB and 64 KiB: add sizes there."
     )

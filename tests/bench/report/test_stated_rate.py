@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from publish import update_docs
-from tests.support.bench_results import compared, result_of
+from tests.support.bench_results import compared, in_full, result_of
 from tests.support.bench_runs import manifest, window
 from ztransport_bench.host.placement import assigned
 from ztransport_bench.plan import workloads
 from ztransport_bench.record import Run
-from ztransport_bench.report import answer, budget, export, provisional, verbose
+from ztransport_bench.report import answer, budget, export, json_document, provisional, verbose
 from ztransport_bench.report.charts import plots
 from ztransport_bench.report.format import table_layout, words
 from ztransport_bench.report.tables import added_costs
@@ -59,11 +59,11 @@ def text_of(run):
 
 def test_the_answer_and_the_first_answer_lead_with_the_cost_at_the_stated_rate():
     text = text_of(run_of())
-    assert "It adds 12 % ±2 to the servers' CPU time, and the nginx mesh adds 120 % ±3." in text
+    assert "It adds 12 % ±2 to the CPU time, and the nginx mesh adds 120 % ±3." in text
     assert "capacity" not in text
     for table in (text, " ".join(provisional.text(run_of(blocks=4)).split())):
         assert re.search(
-            r"TLS in the process 55,600 333 µs (330\N{EN DASH}3\d0|339) µs 168 µs", table
+            r"TLS in the process 55,600 333 µs (330\N{EN DASH}3\d0|339) µs 168 ", table
         )
         assert "64 KiB at 400/s 600 µs 1,030 µs" in table
 
@@ -120,7 +120,7 @@ def test_the_first_answer_has_an_interval_from_the_rounds_of_one_block():
     run.windows[:] = [
         one | {"round": one["block"], "block": 0, "generation": 0} for one in run.windows
     ]
-    assert " 168 µs" in provisional.text(run)
+    assert " 168\n" in provisional.text(run)
     assert "unsure" not in provisional.text(run)
 
 
@@ -164,7 +164,7 @@ def test_rows_and_json_hold_what_tls_adds_with_its_interval(blocks, interval):
     assert tls["added_p50_us"] == pytest.approx(tls["p50_us"] - plain["p50_us"])
     ends = [tls[f"added_server_cpu_{end}_us"] for end in ("low", "high")]
     assert ends == pytest.approx(interval, abs=0.1)
-    stored = summary.as_json()["scenes"][0]["costs"][1]
+    stored = json_document.of(result_of(summary))["scenes"][0]["costs"][1]
     assert stored["added_server_cpu_us"]["median"] == tls["added_server_cpu_us"]
 
 
@@ -188,15 +188,16 @@ def test_delivery_has_a_row_only_if_the_user_chose_the_workloads():
     assert "cluster-publish at 2,000/s 400 µs 436 µs" in text_of(run)
 
 
-def test_each_throughput_names_its_concurrency_on_the_terminal_and_in_the_readme():
+def test_each_throughput_names_its_concurrency_in_the_summary_and_in_the_readme():
     run, deep = brief_run(), "cluster-echo-x1024"
     echo = [one for one in run.windows if (one["workload"], one["load"]) == (STATED[0], "closed")]
     more = {"workload": deep, "in_flight": 1_024}
     run.windows.extend(one | more | {"count": 3 * one["count"]} for one in echo)
     run.manifest["scenario"]["shown"].append(deep)
     run.manifest["scenario"]["titles"][deep] = workloads.workload(deep).title
-    assert "64 in flight 1,024 median" in text_of(run)
-    assert "plaintext 66,700 200,000" in text_of(run)
+    assert "64 in flight median" in text_of(run)
+    assert "64 in flight 1,024 median" in in_full(evaluate(run))
+    assert "plaintext 66,700 200,000" in in_full(evaluate(run))
     assert "full load" not in text_of(run)
     table = update_docs.costs(Path("new"), evaluate(run))
     assert re.findall(r"Requests/s,<br>(\S+) in flight", table) == ["64", "1,024"]
@@ -219,7 +220,7 @@ def test_a_run_at_a_rate_has_its_concurrency_only_above_the_table_of_throughput(
     run.manifest["scenario"]["titles"] = {"custom": "cluster, 256 in flight on 64 connections"}
     run.manifest["scenario"]["calibration"] = {"custom": {"is_plateau": True}}
     found = answer.of(evaluate(run))
-    assert found.title == "cluster on 64 connections"
+    assert str(found).splitlines()[1].startswith("cluster on 64 connections.")
     assert found.sections[0].grid.headers[1] == "256 in flight"
 
 
@@ -257,8 +258,8 @@ def test_publishing_refuses_an_unfinished_run():
 def test_a_cost_whose_interval_includes_zero_is_no_measurable_cost_with_its_upper_bound():
     run = run_of({STATED: (150, 150.5, 330, 150.5), ("cluster-echo", None): (15, 15, 60, 80)})
     text, page = text_of(run), published(run)
-    assert "It adds at most 2 % to the servers' CPU time" in text
-    assert "It adds at most 2 % to the servers' CPU time" in page
+    assert "It adds at most 2 % to the CPU time" in text
+    assert "It adds at most 2 % to the CPU time" in page
     assert "~<br>-2 to +2 % |" in page
     assert "150 µs ~<br>-1.2 to +2.2 |" in page
 
@@ -321,7 +322,7 @@ def test_late_sends_do_not_make_a_cpu_time_rough_but_other_work_does(reason, is_
     run = brief_run()
     first = next(one for one in run.windows if (one["workload"], one["rate_asked"]) == LARGE)
     first.update(valid=False, reasons=[f"{reason}: much"])
-    assert ("Rough" in text_of(run)) == is_rough
+    assert ("rough" in text_of(run).lower()) == is_rough
 
 
 @pytest.mark.parametrize("cell", ["+8 ±3", "-26 to +4 %", "-12,000 to +340,000"])
@@ -334,7 +335,7 @@ def test_late_sends_do_not_make_a_cpu_time_rough_but_other_work_does(reason, is_
 )
 def test_a_table_keeps_its_columns_within_80_whatever_its_cells_hold(headers, cell):
     grid = words.Grid(["", *headers], [["mutual TLS in the process", *[cell] * 5]])
-    text = answer.screen(answer.table_blocks([answer.Section(grid)]))
+    text = "\n".join(table_layout.terminal_lines(grid))
     assert all(name in text for name in headers)
     assert text.count(cell.split()[0]) == 5
     assert max(map(len, text.splitlines())) <= 80

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.support.bench_choices import CPU_US, ECHO, GATEWAY, MESH, NGINX, OTHERS, run_of
-from tests.support.bench_results import result_of
+from tests.support.bench_results import in_full, result_of
 from tests.support.bench_runs import encoded
 from ztransport_bench.report import answer, page, verbose
 from ztransport_bench.result import Result, evaluate
@@ -56,10 +56,10 @@ def scattered(even, odd):
 
 def test_each_variant_has_its_throughput_latency_and_cpu_time():
     text = text_of(default_run())
-    assert row_of(text, "plaintext") == ["10,000", "1.00 ms", "1.00 ms", "100 µs"]
-    assert row_of(text, "TLS in the processes")[::3] == ["8,000", "125 µs"]
-    assert row_of(text, "nginx mesh")[::3] == ["3,570", "280 µs"]
-    assert "It adds 25 % ±2 to the servers' CPU time, and the mesh adds 180 % ±4." in text
+    assert row_of(text, "plaintext") == ["10,000", "1.00 ms", "1.00 ms", "100"]
+    assert row_of(text, "TLS in ztransport")[::3] == ["8,000", "125"]
+    assert row_of(text, "nginx mesh")[::3] == ["3,570", "280"]
+    assert "It adds 25 % ±2 to the CPU time, and the mesh adds 180 % ±4." in text
 
 
 def test_a_figure_within_noise_is_marked_and_the_legend_bounds_it():
@@ -83,10 +83,10 @@ def test_a_significant_lead_over_plaintext_is_shown():
 
 
 def test_mutual_tls_has_a_row_only_if_it_differs_from_tls():
-    assert "Mutual TLS is within noise of TLS." in flat(text_of(default_run()))
+    assert "Mutual TLS is within noise of TLS." in in_full(evaluate(default_run()))
+    assert "mutual TLS" not in text_of(default_run())
     text = text_of(default_run(costs=CPU_US | {"mtls": 160}))
-    assert row_of(text, "mutual TLS")[-1] == "160 µs"
-    assert "Mutual TLS is" not in flat(text)
+    assert row_of(text, "mutual TLS")[-1] == "160"
 
 
 def with_slow_requests(ms):
@@ -111,7 +111,7 @@ def test_a_p99_that_the_p90_hides_is_named_and_changes_no_advice(variant, name, 
     low, high = (float(bound.replace(",", "")) for bound in bounds.groups())
     assert ms <= low < high <= 1.6 * ms
     assert found.recommendation == answer.of(evaluate(default_run())).recommendation
-    assert len(str(found).splitlines()) <= 27
+    assert len(str(found).splitlines()) <= 23
     assert max(map(len, str(found).splitlines())) <= 80
 
 
@@ -141,7 +141,7 @@ def test_advice_from_disturbed_windows_is_called_rough(is_disturbed):
         window.update(slower(4)(window), **DISTURBED if is_disturbed else {})
     text = flat(text_of(run))
     assert "With publishing, the mesh beats TLS" in text
-    assert ("Rough" in text) == is_disturbed
+    assert ("rough" in text) == is_disturbed
 
 
 def test_an_overloaded_variant_has_that_word_in_place_of_its_latency():
@@ -153,16 +153,17 @@ def test_an_overloaded_variant_has_that_word_in_place_of_its_latency():
 def test_the_advice_for_other_workloads_names_the_dearest_one():
     changes = ((LARGE, "closed", variant, slower(2)) for variant in ("tls", MESH))
     assert (
-        "Both choices also win with 3 brokers and with 64 KiB messages. At 64 KiB, TLS in the "
-        "processes loses 60 % of plaintext's throughput, and the mesh loses 82 %."
-    ) in flat(text_of(default_run(*changes)))
+        "Both choices also win with 3 brokers and with 64 KiB messages. "
+        "With 64 KiB messages, TLS in ztransport loses 60 % of plaintext's throughput, "
+        "and the mesh loses 82 %."
+    ) in in_full(evaluate(default_run(*changes)))
 
 
 @pytest.mark.parametrize(
     ("loads", "variant", "upset"),
     [
-        (["open", "closed"], "tls", "the mesh beats TLS in the processes."),
-        (["closed"], "tls", "the mesh beats TLS in the processes at full load."),
+        (["open", "closed"], "tls", "the mesh beats TLS in ztransport."),
+        (["closed"], "tls", "the mesh beats TLS in ztransport at full load."),
         (["open", "closed"], GATEWAY, "nginx beats TLS in the gateway."),
     ],
 )
@@ -221,9 +222,9 @@ def test_a_busy_default_run_that_ended_early_fits_one_screen():
     run.manifest["scenario"]["blocks_asked"] = 12
     run.windows[:] = [window | DISTURBED | {"server_busy_share": 0.4} for window in run.windows]
     lines = text_of(run).splitlines()
-    assert any(line.startswith("Rough: the machine was busy") for line in lines)
+    assert any(line.startswith("The machine was busy, so the figures are rough") for line in lines)
     assert any(line.startswith("The time limit ended the run") for line in lines)
-    assert len(lines) + 1 <= 28
+    assert len(lines) + 1 <= 24
     assert max(map(len, lines)) <= 80
 
 

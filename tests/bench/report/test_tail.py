@@ -1,14 +1,15 @@
 """A summary compares the p99 at high priority and else the p90, and it has the servers' memory."""
 
+import html
 import re
 from dataclasses import replace
 
 import pytest
 
 from tests.support.bench_choices import CPU_US, ECHO, GATEWAY, MESH, NGINX, RATE, run_of, without
-from tests.support.bench_results import compared
+from tests.support.bench_results import compared, in_full
 from tests.support.bench_runs import encoded
-from ztransport_bench.report import answer, budget, export, page, verbose
+from ztransport_bench.report import answer, budget, export, json_document, page, verbose
 from ztransport_bench.result import evaluate
 
 P99_US = {"plain": 400, "plain-twin-1": 400, GATEWAY: 400, "tls": 480, NGINX: 600, MESH: 1_000}
@@ -41,7 +42,7 @@ def table_of(run):
 
 
 def text_of(run):
-    return " ".join(str(answer.of(evaluate(run))).split())
+    return in_full(evaluate(run))
 
 
 def test_at_high_priority_the_p99_is_one_figure_that_is_compared():
@@ -53,21 +54,20 @@ def test_at_high_priority_the_p99_is_one_figure_that_is_compared():
         "400 µs ~",
     ]
     assert "p90" not in table["plaintext"]
-    assert "TLS in the processes adds 20 % ±1 to the p99, and the mesh adds 150 % ±1." in text_of(
-        run
-    )
+    assert "TLS in ztransport adds 20 % ±1 to the p99, and the mesh adds 150 % ±1." in text_of(run)
 
 
 @pytest.mark.parametrize("is_high", [False, True])
 def test_every_report_says_if_the_priority_was_high(is_high):
     result = evaluate(run_at(is_high=is_high))
-    for text in (str(answer.of(result)), verbose.details(result), budget.advice(result, RATE, 10)):
+    for text in (in_full(result), verbose.details(result), budget.advice(result, RATE, 10)):
         assert (LEFT_OUT in " ".join(text.split())) == is_high
+    assert ("at high priority" in " ".join(str(answer.of(result)).split())) == is_high
 
 
 def test_at_normal_priority_the_p90_is_compared_and_the_p99_is_not_shown():
     text = text_of(run_at(is_high=False))
-    assert "TLS in the processes adds 20 % ±1 to the p90, and the mesh adds 150 % ±1." in text
+    assert "TLS in ztransport adds 20 % ±1 to the p90, and the mesh adds 150 % ±1." in text
     assert "p99" not in text
 
 
@@ -86,7 +86,7 @@ def test_with_a_users_code_or_a_budget_the_interval_of_the_p99_shows_a_pause(cus
     for window in run.windows:
         if window["rate_asked"] and window["variant"] == "tls":
             window["histograms"] |= {"response": paused}
-    row = table_of(run)["TLS in the processes"]
+    row = table_of(run)["TLS in ztransport"]
     assert (row["p90"], row["p99"]) == ("240 µs", "20\N{EN DASH}21 ms")
 
 
@@ -118,7 +118,7 @@ def test_memory_is_the_median_of_the_blocks_in_every_output():
     assert '<td data-name="server MiB">280</td>' in page.render(result)
     exported = [row["server_memory_bytes"] for row in export.rows(result) if row["variant"] == MESH]
     assert exported == [280 << 20, None]
-    assert export.document(result)["scenes"][0]["costs"][0]["server_memory_bytes"] == 100 << 20
+    assert json_document.of(result)["scenes"][0]["costs"][0]["server_memory_bytes"] == 100 << 20
 
 
 @pytest.mark.parametrize(("is_high", "budget_s"), [(True, None), (False, None), (False, 1)])
@@ -132,8 +132,7 @@ def test_a_default_run_with_a_mark_in_every_column_fits_one_screen(is_high, budg
     lines = str(answer.of(evaluate(run))).splitlines()
     (gateway,) = (line for line in lines if line.startswith("  TLS in the gateway "))
     assert gateway.count("~") >= 4
-    assert any(re.match(r"plaintext again \(control\) +\d", line) for line in lines)
-    assert len(lines) + 1 <= 28
+    assert len(lines) + 1 <= 24
     assert max(map(len, lines)) <= 80
 
 
@@ -151,4 +150,4 @@ def test_a_notebook_shows_the_table_of_the_page_and_escapes_a_label():
     (table,) = re.findall(r"(?s)<table.*?</table>", shown)
     assert table in page.render(result)
     assert "&lt;b&gt;mine" in shown
-    assert "use TLS in the processes" in shown
+    assert "use ztransport's TLS" in html.unescape(shown)

@@ -18,8 +18,9 @@ from tests.support.bench_runs import COSTS, WORKLOADS, manifest, window, write_r
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.record import Run, RunDirectory, histograms, open_run
 from ztransport_bench.record.histograms import Histogram
-from ztransport_bench.report import answer
+from ztransport_bench.report import answer, json_document
 from ztransport_bench.report.text import conditions
+from ztransport_bench.result import evaluate
 from ztransport_bench.stats import statistics
 from ztransport_bench.stats.statistics import Summary
 
@@ -218,7 +219,7 @@ def test_a_corrupt_histogram_gives_a_one_line_error(tmp_path: Path) -> None:
 
 def test_a_summary_serialises_to_json_without_nan(tmp_path: Path) -> None:
     path = write_run(tmp_path / "run", blocks=6, samples=200, workloads=WORKLOADS[:1])
-    found = statistics.summarise(open_run(path)).as_json()
+    found = json_document.of(evaluate(open_run(path)))
     assert json.loads(json.dumps(found, allow_nan=False))["scenes"][0]["load"] == "open"
 
 

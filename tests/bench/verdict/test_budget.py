@@ -55,7 +55,8 @@ def test_short_windows_promise_no_p99_and_ask_for_sustained_load():
 def test_sustained_load_gives_the_verdict_with_its_length_and_slowest_request(late):
     summary = summary_of(ONE_RATE, measured("tls", 0, 1_000, [9] * late), unbroken(1_000, 4))
     text = budget.recommendation(result_of(summary))
-    assert text.startswith("Use TLS in the process. Its p99 stays within 5.0 ms. In 20 s of")
+    assert text.startswith("Use TLS in the process. Its p99 stays within 5.0 ms. It adds 20 %")
+    assert "In 20 s of sustained load" in text
     assert "the slowest of 20,000 messages took 4.0 ms" in text
     assert ("short windows alone had a p99 of 9.0 ms, but a few stalls" in text) == bool(late)
     assert next_sustained_rate(summary) is None

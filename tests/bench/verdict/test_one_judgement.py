@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from publish import results
-from tests.support.bench_results import result_of
+from tests.support.bench_results import in_full, result_of
 from tests.support.bench_runs import manifest, window
 from tests.support.tree import ROOT
 from ztransport_bench import pytest_plugin
@@ -21,7 +21,7 @@ from ztransport_bench.plan.settings import Settings
 from ztransport_bench.record import Run
 from ztransport_bench.record.histograms import Histogram, encoded
 from ztransport_bench.record.window import Window
-from ztransport_bench.report import answer, budget, export, page
+from ztransport_bench.report import answer, budget, export, json_document, page
 from ztransport_bench.report.format import words
 from ztransport_bench.report.verbose import details
 from ztransport_bench.result import Result, evaluate
@@ -29,7 +29,6 @@ from ztransport_bench.run import capacity_search
 from ztransport_bench.stats import scene_names, staircase_steps, statistics, terms
 from ztransport_bench.stats.sweep import main_sweep
 from ztransport_bench.verdict.decision import decide
-from ztransport_bench.verdict.judged import as_json
 
 pytestmark = pytest.mark.slow
 
@@ -156,7 +155,12 @@ def test_rows_json_and_fixture_have_the_same_states_and_capacities(world):
         decide(world.summary),
         pytest_plugin.Measurement(Result(world.run, world.summary), Path()),
     )
-    stored = json.loads(json.dumps(world.summary.as_json() | as_json(decision), allow_nan=False))
+    stored = json.loads(
+        json.dumps(
+            json_document.of(result_of(world.summary)) | json_document.decision(decision),
+            allow_nan=False,
+        )
+    )
     states = {
         (scene["rate"], costs["variant"]): costs["state"]
         for scene in stored["scenes"]
@@ -189,7 +193,7 @@ def test_terminal_and_manual_name_the_same_states(world):
     ):
         name = words.way(costs.variant)
         if costs.variant == "mtls" and text is terminal and not sweep.asks_capacity:
-            is_folded = "Mutual TLS is within noise" in " ".join(text.split())
+            is_folded = "Mutual TLS is within noise" in in_full(result_of(world.summary))
             name = "TLS in the process" if is_folded else f"(?:{name}|mutual TLS)"
         row = re.search(rf"(?m)^(\| |  )?{name}( +\|| \d|  ).*", text)[0]
         assert {*re.findall("saturated|overloaded", row)} == {costs.state} - {"carried"}
@@ -202,7 +206,7 @@ def test_the_page_has_the_terminals_answer(kind):
         answer.of(result_of(world.summary)),
         html.unescape(page.render(Result(world.run, world.summary))),
     )
-    assert found.recommendation in text
+    assert all(paragraph in text for paragraph in found._advice)
     assert all(
         f">{cell}<" in text for grid, _ in found.sections for row in grid.rows for cell in row
     )

@@ -40,7 +40,7 @@ def test_after_a_search_for_capacity_each_variant_has_an_estimate():
     decision = answer(runs).decision
     text = advice(runs, 4.5 * decision.sustained_rate, runs.p99_ms)
     servers = dict(re.findall(r"(?m)^ *(\w.*?)  .* about (\d+) +over$", text))
-    assert int(servers["plaintext"]) < int(servers["TLS in the process"]) == 5
+    assert int(servers["plaintext"]) < int(servers["TLS in ztransport"]) == 5
     assert int(servers["nginx mesh"]) > 10
     assert not re.search("unknown|repeat the run", flat(text))
 

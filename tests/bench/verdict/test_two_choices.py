@@ -23,14 +23,13 @@ from tests.support.bench_choices import (
 from tests.support.bench_results import compared, result_of
 from ztransport_bench.job import Job
 from ztransport_bench.plan.settings import Settings
-from ztransport_bench.report import answer, budget, page
+from ztransport_bench.report import answer, budget, json_document, page
 from ztransport_bench.report.charts import plots
 from ztransport_bench.report.format import table_layout, words
 from ztransport_bench.result import Result, evaluate
 from ztransport_bench.stats import statistics
 from ztransport_bench.stats.sweep import main_sweep
 from ztransport_bench.verdict.decision import decide
-from ztransport_bench.verdict.judged import as_json
 
 
 def check(summary):
@@ -55,7 +54,7 @@ def test_each_choice_has_its_cheapest_variant():
     decision = decide(summary_of())
     assert (decision.recommended, decision.first_hop) == (("tls",), (GATEWAY,))
     assert GATEWAY not in {**decision.ruled_out, **decision.inconclusive}
-    assert as_json(decision)["first_hop"] == [GATEWAY]
+    assert json_document.decision(decision)["first_hop"] == [GATEWAY]
     assert decide(summary_of(CPU_US | {GATEWAY: 200})).first_hop == (NGINX,)
     assert decide(summary_of(slow=[GATEWAY])).first_hop == (NGINX,)
 
@@ -211,7 +210,7 @@ def test_a_narrow_column_leaves_room_for_its_choice():
 def test_the_page_and_its_charts_group_the_variants_by_choice(default):
     panel = plots.added(main_sweep(default[1])).axes[0]
     assert [label.get_text() for label in panel.get_yticklabels()] == [
-        *("every hop", "TLS in the process", "mutual TLS", "nginx mesh"),
+        *("every hop", "TLS in ztransport", "mutual TLS", "nginx mesh"),
         *("first hop only", "TLS in the gateway", "TLS at nginx"),
     ]
     run = run_of(rates=(RATE, 2 * RATE))
@@ -232,7 +231,7 @@ def test_every_figure_of_the_readme_has_its_table_on_the_results_page(default):
     _, _, *rows = (line.split("|")[1:-1] for line in readme.splitlines() if "|" in line)
     assert [row[0].strip() for row in rows if "mutual" not in row[0]] == [
         "Plaintext",
-        *("Every hop: TLS in the processes", "Every hop: nginx mesh"),
+        *("Every hop: TLS in ztransport", "Every hop: nginx mesh"),
         *("First hop only: TLS in the gateway", "First hop only: TLS at nginx"),
     ]
     for cell in (cell.strip() for row in rows[1:] for cell in row[1:] if "%" not in cell):

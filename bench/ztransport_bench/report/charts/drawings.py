@@ -169,7 +169,7 @@ def _draw_timelines(run: Run, budget_s: float | None, part: str = "") -> Iterato
         figure = timeline.chart(window, budget_s)
         if figure is None:
             continue
-        caption = timeline.caption(window)
+        caption = timeline.caption(window, run.scenario.tls_owner)
         if part:
             caption += f", {part}"
         yield Drawing(figure, f"timeline{number}{id_suffix}", caption, timeline.REMARK)

@@ -122,6 +122,8 @@ def _path(summary: Summary, sweep: Sweep, variant: str) -> list[_Stop]:
         is_proxy = role.program in ("proxy", "edge")
         if role.program == "proxy":
             label = words.proxy(variant).removeprefix("the built-in ")
+        elif sweep.program:
+            label = words.shortened(sweep.program, 16)
         elif role.program == "broker" and sweep.workload in summary.scenario.grpc:
             label = "server"
         elif role == topology.INNER_BROKER and brokers > 1:
@@ -152,7 +154,9 @@ def _headings(sweep: Sweep, scene: Scene, metric: str) -> tuple[str, str] | None
     if metric == st.P50:
         return "Median latency", f"at {rate} {sweep.noun}\na second"
     if metric == st.SERVER_CPU:
-        return "Server CPU", f"per {sweep.singular_noun},\nat {rate} a second"
+        has_proxy = any("server_proxy" in costs.role_cpu_us for costs in scene.costs)
+        parts = summary_tables.server_name(sweep) + (" + proxy (pale)" if has_proxy else "")
+        return "CPU time", f"per {sweep.singular_noun} at {rate}/s,\n{parts}"
     return None
 
 
@@ -296,11 +300,16 @@ def _draw_cell(
 ) -> None:
     """Write a cell above its bar. Bars begin at zero, and a cell without a figure has none."""
     cell = column.cells[variant]
-    _write(panel, left, middle - _LINE_HEIGHT, cells.text(cell, column.unit), weight="bold")
-    if cell.figure:
-        largest = max(other.figure or 0 for other in column.cells.values())
-        length = _BAR_SHARE * layout.column_width * cell.figure / largest
-        panel.barh(middle, length, 0.18, left, color=style.setup_colour(variant))
+    _write(panel, left, middle - _LINE_HEIGHT, cells.split_text(cell, column.unit), weight="bold")
+    if not cell.figure:
+        return
+    largest = max(other.figure or 0 for other in column.cells.values())
+    length = _BAR_SHARE * layout.column_width * cell.figure / largest
+    colour = style.setup_colour(variant)
+    own_length = length * cell.shares[0] / sum(cell.shares) if cell.shares else length
+    panel.barh(middle, own_length, 0.18, left, color=colour)
+    if cell.shares:
+        panel.barh(middle, length - own_length, 0.18, left + own_length, color=colour, alpha=0.4)
 
 
 def _draw_link_legend(panel: Axes, top: float, paths: Sequence[Sequence[_Stop]]) -> float:

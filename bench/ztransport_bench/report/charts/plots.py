@@ -105,7 +105,7 @@ def added(sweep: Sweep) -> Figure | None:
         figure = Figure((WIDTH_INCHES, 0.4 + BAR_INCHES * height_in_bars), layout="constrained")
         panels = figure.subplots(len(by_metric), squeeze=False).flat
         for panel, (metric, additions) in zip(panels, by_metric.items(), strict=True):
-            _draw_additions(panel, _rows(sweep, additions), additions)
+            _draw_additions(panel, sweep, additions)
             panel.set_title(f"added {added_costs.TITLES[metric]}, µs", fontsize=9, weight="bold")
         load = f"{sweep.stated.rate:,.0f} {sweep.noun} a second"
         figure.supxlabel(f"over plaintext at {load}, with 95 % intervals", fontsize=9)
@@ -144,14 +144,15 @@ def _rows(sweep: Sweep, variants: Iterable[str]) -> list[str]:
     return rows
 
 
-def _draw_additions(panel: Axes, rows: Sequence[str], additions: Mapping[str, _Addition]) -> None:
+def _draw_additions(panel: Axes, sweep: Sweep, additions: Mapping[str, _Addition]) -> None:
+    rows = _rows(sweep, additions)
     for variant, (us, is_wide) in additions.items():
         place = rows.index(variant)
         _draw_bar(panel, place, variant, us, is_wide=is_wide)
         label = added_costs.span(us) if is_wide else added_costs.amount(us, "+")
         edges = panel.get_yaxis_transform()
         panel.text(1.02, place, label, transform=edges, va="center", fontsize=9)
-    panel.set_yticks(range(len(rows)), list(map(words.brief_way, rows)))
+    panel.set_yticks(range(len(rows)), [words.brief_way(row, sweep.tls_owner) for row in rows])
     for row, text in zip(rows, panel.get_yticklabels(), strict=True):
         is_choice = row not in additions
         text.set_fontweight("bold" if is_choice else "normal")
@@ -260,7 +261,7 @@ def _draw_workload(panel: Axes, top: float, scene: Scene, changes: Sequence[Comp
     for number, change in enumerate(changes):
         place = first + number
         _draw_bar(panel, place, change.over, drawn(change), is_wide=change.is_noise)
-        name = words.shortened(words.brief_way(change.over), 24)
+        name = words.shortened(words.brief_way(change.over, scene.tls_owner), 24)
         panel.text(-0.03, place, name, ha="right", **text_style)
         rate = _throughput_text(scene, change.over)
         panel.text(1, place, rate, transform=edges, ha="right", **text_style)
@@ -284,9 +285,9 @@ def percentiles(sweep: Sweep) -> Figure:
                 points.append((place + offset, us, False))
         curves[costs.variant] = points
     with style.applied(STYLE):
-        figure, panel = draw_curves(curves)
+        figure, panel = draw_curves(curves, sweep.tls_owner)
         panel.set_xticks(range(len(SHARES)), [f"p{100 * share:g}" for share in SHARES])
-        _set_latency_axis(panel, curves, "latency, with 95 % intervals")
+        _set_latency_axis(panel, curves, "latency, with 95 % intervals", sweep.tls_owner)
         if sweep.stated:
             _mark_noise(panel, sweep.stated, curves)
     return figure
@@ -317,13 +318,11 @@ def _percentile(costs: Costs, share: float) -> Estimate | None:
     metric = SHARES.get(share)
     if metric is None:
         return None
-    us: Estimate | None = (
-        costs._judged_p99_us if metric == st.P99 else getattr(costs, f"{metric}_us")
-    )
+    us: Estimate | None = getattr(costs, f"{metric}_us")
     return us if us and us.has_verdict else None
 
 
-def _set_latency_axis(panel: Axes, curves: Curves, label: str) -> None:
+def _set_latency_axis(panel: Axes, curves: Curves, label: str, tls_owner: str) -> None:
     """Make the y axis logarithmic, and end it below outliers, which get a label at its top."""
     panel.set_ylabel(label)
     times_by_variant = {}
@@ -344,7 +343,7 @@ def _set_latency_axis(panel: Axes, curves: Curves, label: str) -> None:
     for variant, times in times_by_variant.items():
         end_us = times[-1].high
         if end_us > high * MARGIN:
-            outliers.append(f"{words.way(variant)} reaches {words.duration(end_us)}")
+            outliers.append(f"{words.way(variant, tls_owner)} reaches {words.duration(end_us)}")
     panel.set_title("\n".join(outliers), fontsize=9)
 
 
@@ -358,7 +357,7 @@ def latency_range(panel: Axes, low: float, high: float) -> None:
 def throughput(sweep: Sweep, most: float | None = None) -> Figure:
     """Plot closed-loop throughput with intervals. `most` fixes the end of the axis."""
     in_flight = scene_names.concurrency(sweep.closed) if sweep.closed else ""
-    label = f"messages/s with {in_flight}" if in_flight else "messages/s"
+    label = f"{sweep.noun}/s with {in_flight}" if in_flight else f"{sweep.noun}/s"
     figure = bars(sweep.closed, lambda costs: costs.throughput, words.supported, label)
     figure.axes[0].set_xlim(0, None if most is None else most * 1.05)
     figure.axes[0].xaxis.set_major_formatter(EngFormatter(sep=""))
@@ -378,7 +377,7 @@ def bars(
         estimate = value(costs)
         if estimate:
             rows.append((costs.variant, estimate, show(estimate)))
-    return _draw_bars(rows[::-1], label)
+    return _draw_bars(rows[::-1], label, scene.tls_owner if scene else "")
 
 
 def capacity(judged: Judged) -> Figure | None:
@@ -396,10 +395,10 @@ def capacity(judged: Judged) -> Figure | None:
     if not rows:
         return None
     label = f"% of {_short_name(sweep.baseline)}'s capacity, with 95 % intervals"
-    return _draw_bars(rows[::-1], label)
+    return _draw_bars(rows[::-1], label, sweep.tls_owner)
 
 
-def _draw_bars(rows: Sequence[tuple[str, Estimate, str]], label: str) -> Figure:
+def _draw_bars(rows: Sequence[tuple[str, Estimate, str]], label: str, tls_owner: str) -> Figure:
     """Draw a bar for each row of a variant, its value and that value as text, from the bottom."""
     with style.applied(STYLE):
         figure = Figure((WIDTH_INCHES, 0.7 + ROW_INCHES * len(rows)), layout="constrained")
@@ -407,7 +406,7 @@ def _draw_bars(rows: Sequence[tuple[str, Estimate, str]], label: str) -> Figure:
         for place, (variant, value, value_text) in enumerate(rows):
             panel.barh(place, value.median, 0.36, color=style.setup_colour(variant))
             panel.plot([value.low, value.high], [place, place], color=INK, linewidth=1.5)
-            text = f"{words.way(variant)}: {value_text}"
+            text = f"{words.way(variant, tls_owner)}: {value_text}"
             panel.annotate(text, (0, place + 0.26), (3, 0), textcoords="offset points")
         panel.set(xlabel=label, yticks=[], ylim=(-0.4, len(rows) - 0.2 if rows else 1))
         panel.set_xlim(0, None)
@@ -442,13 +441,13 @@ def latency(sweep: Sweep, share: float = 0.99) -> Figure:
     """
     percentile = partial(_percentile, share=share)
     if len(sweep.rates) == 1:
-        label = f"p{100 * share:g} latency in µs at {sweep.rates[0].rate:,.0f} messages/s"
+        label = f"p{100 * share:g} latency in µs at {sweep.rates[0].rate:,.0f} {sweep.noun}/s"
         return bars(sweep.rates[0], percentile, words.supported_duration, label)
     with style.applied(STYLE):
         is_p99 = SHARES.get(share) == st.P99
         curves = _p99_curves(sweep) if is_p99 else _curves_by_rate(sweep, percentile)
         figure, panel = _plot_against_rate(sweep, curves)
-        _set_latency_axis(panel, curves, f"p{100 * share:g} latency")
+        _set_latency_axis(panel, curves, f"p{100 * share:g} latency", sweep.tls_owner)
         if is_p99 and panel.lines:
             _draw_budget_and_sustained_loads(panel, sweep, style.distinct_colours(curves))
     return figure
@@ -512,7 +511,7 @@ def _draw_budget_and_sustained_loads(panel: Axes, sweep: Sweep, colours: Mapping
 def cores(sweep: Sweep) -> Figure:
     """The cores that the server's side uses, against the offered rate; at a single rate as bars."""
     if len(sweep.rates) == 1:
-        label = f"server cores at {sweep.rates[0].rate:,.0f} messages/s"
+        label = f"server cores at {sweep.rates[0].rate:,.0f} {sweep.noun}/s"
         return bars(sweep.rates[0], _server_cores, lambda used: f"{used.median:.2f}", label)
     with style.applied(STYLE):
         figure, panel = _plot_against_rate(sweep, _curves_by_rate(sweep, _server_cores))
@@ -550,7 +549,7 @@ def _curves_by_rate(sweep: Sweep, value: Callable[[Costs], Estimate | None]) -> 
 
 
 def _plot_against_rate(sweep: Sweep, curves: Curves) -> tuple[Figure, Axes]:
-    figure, panel = draw_curves(curves)
+    figure, panel = draw_curves(curves, sweep.tls_owner)
     if panel.lines:
         panel.set_xscale("log")
         offered = FixedLocator([scene.rate or 0 for scene in sweep.rates])
@@ -562,12 +561,12 @@ def _plot_against_rate(sweep: Sweep, curves: Curves) -> tuple[Figure, Axes]:
     return figure, panel
 
 
-def draw_curves(curves: Curves) -> tuple[Figure, Axes]:
+def draw_curves(curves: Curves, tls_owner: str) -> tuple[Figure, Axes]:
     """Draw each variant's curve with a legend and a grid, and leave the axes to the caller."""
     figure = Figure((WIDTH_INCHES, PLOT_INCHES + 0.11 * len(curves)), layout="constrained")
     panel = figure.subplots()
     for variant, colour in style.distinct_colours(curves).items():
-        _draw_curve(panel, variant, colour, curves[variant])
+        _draw_curve(panel, variant, colour, curves[variant], tls_owner)
     if panel.lines:
         figure.legend(
             loc="outside lower center",
@@ -582,7 +581,11 @@ def draw_curves(curves: Curves) -> tuple[Figure, Axes]:
 
 
 def _draw_curve(
-    panel: Axes, variant: str, colour: str, points: Sequence[tuple[float, Estimate, bool]]
+    panel: Axes,
+    variant: str,
+    colour: str,
+    points: Sequence[tuple[float, Estimate, bool]],
+    tls_owner: str,
 ) -> None:
     """Draw one variant's curve, with a ring around each point of overload."""
     if not points:
@@ -597,7 +600,7 @@ def _draw_curve(
     dashes = "--" if is_dashed else "-"
     marker = style.marker(variant) or "D"
     medians = [value.median for value in values]
-    label = words.way(variant)
+    label = words.way(variant, tls_owner)
     panel.plot(positions, medians, dashes, color=colour, marker=marker, ms=4, label=label)
 
     rings = [(position, value.median) for position, value, is_overloaded in points if is_overloaded]

@@ -93,7 +93,7 @@ def _plot(sizes: Sweeps, metric: str, *, is_relative: bool) -> Figure | None:
     if not any(curves.values()):
         return None
     with style.applied(plots.STYLE):
-        figure, panel = plots.draw_curves(curves)
+        figure, panel = plots.draw_curves(curves, scenes[min(scenes)].tls_owner)
         _set_size_axis(panel, scenes, metric)
         if is_relative:
             _set_ratio_axis(panel, metric)

@@ -26,9 +26,9 @@ MEMORY_MARGIN = 0.05
 HEIGHT_INCHES = 3.6
 
 
-def caption(window: Window) -> str:
+def caption(window: Window, tls_owner: str) -> str:
     """Name a sustained load."""
-    return f"Sustained load: {words.way(window.variant)} at {window.rate:,.0f}/s"
+    return f"Sustained load: {words.way(window.variant, tls_owner)} at {window.rate:,.0f}/s"
 
 
 def chart(window: Window, budget_s: float | None) -> Figure | None:

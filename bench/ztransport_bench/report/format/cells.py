@@ -14,7 +14,7 @@ from taking it for a gain.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from decimal import ROUND_CEILING, ROUND_FLOOR, Context
 from typing import NamedTuple
 
@@ -49,6 +49,8 @@ class Cell(NamedTuple):
     """For a marked result, what it measures."""
     interval: tuple[float, float] | None = None
     """The bounds that are shown in place of the figure."""
+    shares: tuple[float, float] | None = None
+    """For the CPU time behind a proxy: the servers' part, and the proxies'."""
 
     @property
     def is_marked(self) -> bool:
@@ -58,6 +60,17 @@ class Cell(NamedTuple):
 
 def cell_of(scene: Scene, variant: str, metric: str) -> Cell:
     """Apply the module's rules to one metric of one variant."""
+    cell = _judged_cell(scene, variant, metric)
+    costs = scene.of(variant)
+    if metric != st.SERVER_CPU or not (costs and cell.figure):
+        return cell
+    by_role = costs.role_cpu_us
+    server_us = by_role.get("gateway", 0) + by_role.get("broker", 0)
+    proxy_us = by_role.get("server_proxy")
+    return cell._replace(shares=(server_us, proxy_us)) if server_us and proxy_us else cell
+
+
+def _judged_cell(scene: Scene, variant: str, metric: str) -> Cell:
     state = scene.obstacle(variant)
     is_compared = len(scene.costs) > 1
     if state == terms.OVERLOADED or (state == terms.SATURATED and is_compared):
@@ -92,7 +105,7 @@ def figure_of(costs: Costs | None, metric: str) -> float | None:
         st.THROUGHPUT: costs.throughput,
         st.P50: costs.p50_us,
         st.P90: costs.p90_us,
-        st.P99: costs._judged_p99_us,
+        st.P99: costs.p99_us,
         st.SERVER_CPU: costs.server_cpu_us,
     }
     estimate = estimates[metric]
@@ -101,7 +114,7 @@ def figure_of(costs: Costs | None, metric: str) -> float | None:
 
 def p99_interval(costs: Costs | None) -> tuple[float, float] | None:
     """Return the bounds of a variant's p99; None if too few samples support them."""
-    p99_us = costs._judged_p99_us if costs else None
+    p99_us = costs.p99_us if costs else None
     return (p99_us.low, p99_us.high) if p99_us and _is_reliable(p99_us) else None
 
 
@@ -151,6 +164,15 @@ def text(cell: Cell, unit: str) -> str:
     return f"{figure} {MARK}" if cell.is_marked else figure
 
 
+def split_text(cell: Cell, unit: str) -> str:
+    """Like `text`, but a CPU time behind a proxy is a sum: "124 + 97 µs"."""
+    if not cell.shares:
+        return text(cell, unit)
+    server_us, proxy_us = cell.shares
+    server = _round(server_us / (1_000 if unit == "ms" else 1))
+    return f"{server} + {text(cell._replace(figure=proxy_us), unit)}"
+
+
 def _bound(value: float, rounding: str) -> str:
     """Round an interval's end outwards, to two digits, or to one below 1."""
     context = Context(prec=2 if value >= 1 else 1, rounding=rounding)
@@ -172,25 +194,31 @@ def mebibytes(byte_count: int | None) -> str:
 def legend(cells: Iterable[Cell], baseline: str) -> str:
     """Explain the mark and the intervals; empty if no cell has either."""
     cells = list(cells)
-    interval = (
-        "The p99 is shown as its 95 % confidence interval."
-        if any(cell.interval for cell in cells)
-        else ""
-    )
-    return f"{_describe_mark(cells, baseline)} {interval}".strip()
+    return f"{describe_mark(cells, baseline)} {describe_intervals(cells)}".strip()
 
 
-def _describe_mark(cells: Iterable[Cell], baseline: str) -> str:
-    """Explain the mark, and how much it may hide; empty if no cell has it."""
+def describe_intervals(cells: Iterable[Cell]) -> str:
+    """Explain a cell that is an interval; empty if none is."""
+    has_interval = any(cell.interval for cell in cells)
+    return "The p99 is shown as its 95 % confidence interval." if has_interval else ""
+
+
+def describe_mark(
+    cells: Iterable[Cell], baseline: str, bounded: Collection[str] = tuple(_METRIC_NAMES)
+) -> str:
+    """Explain the mark, and how much it may hide in the `bounded` metrics; empty without one."""
     marked = [cell for cell in cells if cell.is_marked]
     if not marked:
         return ""
     name = words.way(baseline)
-    worst = max(marked, key=lambda cell: cell.hidden_cost or 0)
-    cost = worst.hidden_cost or 0
-    if math.isinf(cost):
+    if any(cell.hidden_cost == math.inf for cell in marked):
         return f"{MARK} marks a figure that so few blocks cannot tell from {name}."
+    costs = [(cell.hidden_cost or 0, cell.metric) for cell in marked if cell.metric in bounded]
+    cost, metric = max(costs, default=(0, ""))
+    meaning = f"{MARK} is within noise of {name}"
     if cost <= _LARGE_COST:
-        return f"{MARK} is within noise of {name}."
-    doubt = f"{_METRIC_NAMES[worst.metric]} may be up to {math.ceil(100 * cost):,} % worse"
-    return f"{MARK} is within noise of {name}, but {doubt}."
+        return f"{meaning}."
+    factor = 1 / (1 - cost) if metric == st.THROUGHPUT else 1 + cost
+    if factor >= words.BOUND_MAX:
+        return f"{meaning}, but the run cannot tell how much worse {_METRIC_NAMES[metric]} is."
+    return f"{meaning}, but {_METRIC_NAMES[metric]} may be up to {math.ceil(100 * cost):,} % worse."

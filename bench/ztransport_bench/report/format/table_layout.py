@@ -9,7 +9,7 @@ from itertools import islice, zip_longest
 from ztransport.cli._terminal import printable
 from ztransport_bench.report.format import words
 from ztransport_bench.report.format.cells import MARK
-from ztransport_bench.report.format.words import WIDTH, Grid
+from ztransport_bench.report.format.words import PLUS, WIDTH, Grid
 
 NAME_WIDTH_MIN = 16
 _FIRST_WIDTH_MIN = 8
@@ -55,12 +55,18 @@ def _grouped_lines(grid: Grid, gap: int, margin: int) -> list[str]:
     for group, column_count in words.spans(grid)[1:]:
         places = range(len(edges) + 1, len(edges) + 1 + column_count)
         # Columns move right if their group's heading would otherwise not fit.
-        needed = sum(gap + _column_width(grid, rows, place) for place in places)
-        edge = max(edge, len(groups) + gap + len(group) - needed)
-        for place in places:
-            edge += gap + _column_width(grid, rows, place)
+        widths = [
+            _gap_before(grid, place, gap) + _column_width(grid, rows, place) for place in places
+        ]
+        edge = max(edge, len(groups) + gap + len(group) - sum(widths))
+        for place, width in zip(places, widths, strict=True):
+            start = edge
+            edge += width
             edges.append(edge)
             heading_edge = edge - 2 if _has_marks(rows, place) else edge
+            if grid.headers[place].startswith(PLUS):  # The signs of a sum line up.
+                heading_edge = start + 1 + len(grid.headers[place])
+                edges[-1] = start + 1 + _cell_width(rows, place)
             headings = _append(headings, grid.headers[place], heading_edge)
         groups = _append(groups, group, max(len(headings), len(groups) + gap + len(group)))
     lines = [groups, headings]
@@ -69,6 +75,10 @@ def _grouped_lines(grid: Grid, gap: int, margin: int) -> list[str]:
             line = _append(line, cell, cell_edge)
         lines.append(line.rstrip())
     return lines
+
+
+def _gap_before(grid: Grid, place: int, gap: int) -> int:
+    return 1 if grid.headers[place].startswith(PLUS) else gap
 
 
 def _has_marks(rows: Sequence[Sequence[str]], place: int) -> bool:
@@ -83,7 +93,8 @@ def _column_width(grid: Grid, rows: Sequence[Sequence[str]], place: int) -> int:
     width = _cell_width(rows, place)
     if place == 1:
         return width
-    heading_width = len(grid.headers[place]) + (2 if _has_marks(rows, place) else 0)
+    is_shifted = _has_marks(rows, place) and not grid.headers[place].startswith(PLUS)
+    heading_width = len(grid.headers[place]) + (2 if is_shifted else 0)
     return max(width, heading_width)
 
 

@@ -46,8 +46,15 @@ __all__ = [
 
 WIDTH = 80
 UNKNOWN = "-"
+PLUS = "+ "
+"""Begins the heading and the cells of a column that adds to the one before it."""
 RANGE_FACTOR = 2.0
 """A time whose interval spans more than this factor is shown as that range."""
+CANNOT_TELL = "cannot tell"
+BOUND_MAX = 2.0
+"""A cost that may be this factor or none at all gets `CANNOT_TELL` in place of its bound."""
+SPAN_MAX = 4.0
+"""The same for an interval whose ends differ by more than this."""
 PROXY_TITLES = {"haproxy": "HAProxy", "envoy": "Envoy", "relay": "the built-in relay"}
 
 
@@ -103,8 +110,11 @@ def shortened(text: str, width: int = WIDTH) -> str:
     return printable(text if len(text) <= width else f"{text[: width - 3]}...")
 
 
-def way(variant: str) -> str:
-    """Return a variant's display name, such as "TLS at nginx"."""
+def way(variant: str, tls_owner: str = "") -> str:
+    """Return a variant's display name, such as "TLS at nginx".
+
+    `tls_owner` is the name of the server in "TLS in uvicorn".
+    """
     if isinstance(variant, st.TargetName):
         # The user chose this name for a target, so it must not be read as a variant's.
         return str(variant)
@@ -114,8 +124,8 @@ def way(variant: str) -> str:
         st.PLAIN: "plaintext",
         st.TWIN_1: "plaintext (control)",
         st.TWIN_2: "plaintext (second control)",
-        st.TLS: "TLS in the process",
-        st.MTLS: "mutual TLS in the process",
+        st.TLS: f"TLS in {tls_owner or 'the process'}",
+        st.MTLS: f"mutual TLS in {tls_owner or 'the process'}",
         GATEWAY_TLS: "TLS in the gateway",
         EDGE: "TLS at the edge",
         "proxy-plain": f"plaintext through {proxy_name}",
@@ -128,13 +138,13 @@ def way(variant: str) -> str:
     return display_names.get(kind, variant.removeprefix(TARGET))
 
 
-def named(variant: str) -> str:
+def named(variant: str, tls_owner: str = "") -> str:
     """Name a variant inside a sentence."""
     if variant.startswith((st.PROXY_MESH, st.PROXY_MTLS)):
         return way(variant).replace(", ", " in the ")
     if variant.startswith(st.PROXY_SIDECARS):
         return f"the {way(variant)}"
-    return way(variant)
+    return way(variant, tls_owner)
 
 
 def capitalised(text: str) -> str:
@@ -142,9 +152,11 @@ def capitalised(text: str) -> str:
     return text[0].upper() + text[1:]
 
 
-def brief_way(variant: str) -> str:
+def brief_way(variant: str, tls_owner: str = "") -> str:
     """Return a shorter display name, for a table or chart that also has "TLS in the process"."""
-    return "mutual TLS" if variant == st.MTLS else way(variant).replace("the built-in ", "")
+    return (
+        "mutual TLS" if variant == st.MTLS else way(variant, tls_owner).replace("the built-in ", "")
+    )
 
 
 def heading(variant: str) -> str:
@@ -206,7 +218,7 @@ def percent(share: float) -> str:
 
 
 def statuses(counts: Mapping[str, int], offered: int) -> str:
-    """Calls by their gRPC status: "NOT_FOUND 1,200 (50 %)"."""
+    """Calls by their gRPC or HTTP status: "NOT_FOUND 1,200 (50 %)"."""
     return ", ".join(
         f"{name} {count:,} ({percent(count / max(1, count, offered))})"
         for name, count in counts.items()

@@ -7,17 +7,18 @@ from typing import NamedTuple
 
 from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.format.cells import Cell
-from ztransport_bench.report.format.words import Grid, Heading
+from ztransport_bench.report.format.words import PLUS, Grid, Heading
 from ztransport_bench.report.tables import workload_tables
 from ztransport_bench.stats import scene_names
 from ztransport_bench.stats import statistics as st
+from ztransport_bench.stats.intervals import TIE_SHARE
 from ztransport_bench.stats.statistics import Scene
 from ztransport_bench.stats.sweep import EVERY_HOP, FIRST_HOP, Sweep, paired, tail_metric
 
 GROUP_TITLES = {EVERY_HOP: "Every hop encrypted", FIRST_HOP: "First hop only"}
 UNSURE = "unsure"
-_ROOMY_COLUMNS_MAX = 4
-"""With more columns and that of memory, only brief headings fit the terminal."""
+_VARIANTS_MAX = 9
+"""With the titles of two groups, this many rows leave room for the advice on one screen."""
 _LATENCY_TITLES = {st.P50: "median", st.P90: "p90", st.P99: "p99"}
 _METRIC_TITLES = {
     st.P50: "median latency",
@@ -26,6 +27,8 @@ _METRIC_TITLES = {
     st.SERVER_CPU: "server CPU",
 }
 
+Texts = tuple[Heading, list[str]]
+"""A column as it is shown."""
 IsReady = Callable[[Scene], bool]
 """Says whether a load's figures may be shown yet. A provisional result hides the others."""
 
@@ -58,28 +61,92 @@ def always_ready(_: Scene) -> bool:
     return True
 
 
-def by_variant(sweep: Sweep, closed: Sequence[Scene], is_ready: IsReady = always_ready) -> Table:
+def by_variant(sweep: Sweep, closed: Sequence[Scene]) -> Table:
     """Tabulate each variant's throughput in the `closed` loops, latency, CPU time and memory."""
     columns = columns_of(sweep, closed)
     variants = rows_of(sweep, columns)
-    table = []
-    for scene, metric, _ in columns:
-        table.append([_cell(scene, variant, metric, is_ready) for variant in variants])
-    texts = []
-    for column, column_cells in zip(columns, table, strict=True):
-        unit = cells.unit_of(column_cells, column.metric)
-        texts.append([cells.text(cell, unit) for cell in column_cells])
-    headings = [column.heading for column in columns]
+    texts, all_cells = _texts_by_heading(sweep, columns, variants, always_ready)
     if memory := memory_texts(sweep, variants):
-        texts.append(memory)
-        headings = _with_memory_heading(headings)
+        texts.append((Heading.of("MiB", "memory"), memory))
+    remark = " ".join(_remarks(sweep, columns, variants))
+    return Table(_grid(sweep, variants, texts), remark, all_cells)
 
+
+def brief(sweep: Sweep, is_ready: IsReady = always_ready, wanted: Sequence[str] = ()) -> Table:
+    """Like `by_variant`, for the terminal. The control has a row only if it is unlike plaintext."""
+    columns = columns_of(sweep, [sweep.closed] if sweep.closed else [], is_brief=True)
+    variants = rows_of(sweep, columns)
+    if st.PLAIN in variants and st.TWIN_1 in variants and not _control_differs(columns):
+        variants.remove(st.TWIN_1)
+    variants = most_relevant(sweep, variants, [*wanted, st.TWIN_1])
+    texts, all_cells = _texts_by_heading(sweep, columns, variants, is_ready)
+    return Table(_grid(sweep, variants, texts), "", all_cells)
+
+
+def _control_differs(columns: Sequence[Column]) -> bool:
+    """Whether the control's interval excludes plaintext by more than a tie allows."""
+    for scene, metric, _ in columns:
+        if scene.obstacle(st.TWIN_1) != scene.obstacle(st.PLAIN):
+            return True
+        comparison = scene.between(st.TWIN_1, st.PLAIN, metric)
+        if comparison is None or (metric == st.P99 and not scene.has_high_priority):
+            continue
+        ratio = comparison.ratio
+        if ratio.has_verdict and ratio.excludes_one and abs(ratio.median - 1) > TIE_SHARE:
+            return True
+    return False
+
+
+def most_relevant(sweep: Sweep, variants: Sequence[str], wanted: Sequence[str]) -> list[str]:
+    """Keep as many variants as fit a screen: the `wanted` ones, the main ones, and then others."""
+    preferred = dict.fromkeys([sweep.baseline, *wanted, *sweep.shown, *variants])
+    kept = [name for name in preferred if name in variants][:_VARIANTS_MAX]
+    return [name for name in variants if name in kept]
+
+
+def _texts_by_heading(
+    sweep: Sweep, columns: Sequence[Column], variants: Sequence[str], is_ready: IsReady
+) -> tuple[list[Texts], list[Cell]]:
+    """Format the columns, and return them with all their cells."""
+    texts: list[Texts] = []
+    all_cells = []
+    for scene, metric, heading in columns:
+        column_cells = [_cell(scene, variant, metric, is_ready) for variant in variants]
+        all_cells += column_cells
+        if metric == st.SERVER_CPU:
+            texts += _cpu_texts(sweep, variants, column_cells)
+        else:
+            unit = cells.unit_of(column_cells, metric)
+            texts.append((heading, [cells.text(cell, unit) for cell in column_cells]))
+    return texts, all_cells
+
+
+def _cpu_texts(sweep: Sweep, variants: Sequence[str], column_cells: Sequence[Cell]) -> list[Texts]:
+    """Format the servers' CPU time, and in a second column what the proxies add to it."""
+    group = f"CPU µs a {sweep.singular_noun}"
+    sums = [cells.split_text(cell, "").partition(f" {PLUS}") for cell in column_cells]
+    texts = [(Heading.of(server_name(sweep), group), [server for server, _, _ in sums])]
+    if any(cell.shares for cell in column_cells):
+        title = f"{PLUS}proxies" if sweep.mesh in variants else f"{PLUS}proxy"
+        figures = [proxy.removesuffix(f" {cells.MARK}") for _, _, proxy in sums]
+        width = max(map(len, figures))
+        added = []
+        for (_, _, proxy), figure in zip(sums, figures, strict=True):
+            added.append(proxy and f"{PLUS}{' ' * (width - len(figure))}{proxy}")
+        texts.append((Heading.of(title, group), added))
+    return texts
+
+
+def server_name(sweep: Sweep) -> str:
+    """Name the processes whose CPU time is not the proxies'."""
+    return words.shortened(sweep.program, 16) or ("server" if sweep.has_targets else "Python")
+
+
+def _grid(sweep: Sweep, variants: Sequence[str], texts: Sequence[Texts]) -> Grid:
     rows = []
     for number, variant in enumerate(variants):
-        rows.append([row_name(sweep, variant), *(column[number] for column in texts)])
-    grid = grouped(sweep, variants, Grid(["", *headings], rows))
-    remark = " ".join(_remarks(sweep, columns, variants))
-    return Table(grid, remark, [cell for column in table for cell in column])
+        rows.append([row_name(sweep, variant), *(column[number] for _, column in texts)])
+    return grouped(sweep, variants, Grid(["", *(heading for heading, _ in texts)], rows))
 
 
 def grouped(sweep: Sweep, variants: Sequence[str], grid: Grid) -> Grid:
@@ -109,25 +176,14 @@ def memory_texts(sweep: Sweep, variants: Sequence[str]) -> list[str]:
     return [cells.mebibytes(size) for size in sizes] if any(sizes) else []
 
 
-def _with_memory_heading(headings: Sequence[Heading]) -> list[Heading]:
-    """Append the memory's heading, which joins the group of the CPU time if space is short."""
-    *others, last = headings
-    if len(headings) > _ROOMY_COLUMNS_MAX and last.choice == _METRIC_TITLES[st.SERVER_CPU]:
-        load = str(last)
-        return [*others, Heading.of("CPU", load), Heading.of("MiB", load)]
-    return [*headings, Heading.of("MiB", "memory")]
-
-
 def _remarks(sweep: Sweep, columns: Sequence[Column], variants: Sequence[str]) -> list[str]:
     remarks = []
     if st.MTLS in _variants_in(columns) and st.MTLS not in variants:
         remarks.append("Mutual TLS is within noise of TLS.")
-    if any(column.metric == st.SERVER_CPU for column in columns):
-        memory = " and MiB is memory" if memory_texts(sweep, variants) else ""
-        proxies = ", with the proxies" if any(map(words.proxy, variants)) else ""
-        remarks.append(f"Server CPU is per {sweep.singular_noun}{memory}{proxies}.")
-        if sweep.has_targets and sweep.has_cpu_times:
-            remarks.append("It includes the work for other clients.")
+    if any(map(words.proxy, variants)) and memory_texts(sweep, variants):
+        remarks.append("The memory includes the proxies.")
+    if sweep.has_targets and sweep.has_cpu_times:
+        remarks.append("A target's CPU time includes the work for other clients.")
     if sweep.client:
         remarks += _client_cpu_remark(sweep, variants)
     return remarks
@@ -146,7 +202,7 @@ def _client_cpu_remark(sweep: Sweep, variants: Sequence[str]) -> list[str]:
     return [f"The load generator is your client, which itself needs {words.listed(parts)}."]
 
 
-def columns_of(sweep: Sweep, closed: Sequence[Scene]) -> list[Column]:
+def columns_of(sweep: Sweep, closed: Sequence[Scene], *, is_brief: bool = False) -> list[Column]:
     """List the columns of `by_variant`. One in which no variant has a figure is left out."""
     columns: list[Column] = []
     for scene in closed:
@@ -156,7 +212,7 @@ def columns_of(sweep: Sweep, closed: Sequence[Scene]) -> list[Column]:
         columns.append(Column(scene, st.THROUGHPUT, Heading.of(title, f"{sweep.noun} a second")))
     if sweep.stated:
         rate = f"at {sweep.stated.rate or 0:,.0f}/s"
-        for metric in latency_metrics(sweep, [sweep.stated]):
+        for metric in latency_metrics(sweep, [sweep.stated], is_brief=is_brief):
             heading = Heading.of(_LATENCY_TITLES[metric], f"latency {rate}")
             columns.append(Column(sweep.stated, metric, heading))
         columns.append(Column(sweep.stated, st.SERVER_CPU, Heading.of(rate, "server CPU")))
@@ -166,14 +222,16 @@ def columns_of(sweep: Sweep, closed: Sequence[Scene]) -> list[Column]:
     return [column for column in columns if _has_content(column)]
 
 
-def latency_metrics(sweep: Sweep, scenes: Sequence[Scene]) -> list[str]:
+def latency_metrics(sweep: Sweep, scenes: Sequence[Scene], *, is_brief: bool = False) -> list[str]:
     """Choose the median and the tail that compares.
 
-    A p90 hides a pause, so the user's code and a budget also get the p99's interval.
+    A p90 hides a pause, so the user's code and a budget also get the p99's interval. Without a
+    budget, a brief table leaves that to the sentence on the sustained load, if there was one.
     """
     tail = tail_metric(scenes)
     has_p99 = any(cells.figure_of(costs, st.P99) for scene in scenes for costs in scene.costs)
-    if tail == st.P90 and has_p99 and (sweep.has_users_code or sweep.budget_s):
+    is_stated = is_brief and any(costs.unbroken for scene in scenes for costs in scene.costs)
+    if tail == st.P90 and has_p99 and (sweep.budget_s or (sweep.has_users_code and not is_stated)):
         return [st.P50, st.P90, st.P99]
     return [st.P50, tail]
 
@@ -224,12 +282,10 @@ def _have_distinct_p99s(scene: Scene) -> bool:
 def row_name(sweep: Sweep, variant: str) -> str:
     """Name a variant as the summary's rows and its advice do."""
     if sweep.has_targets or words.proxy(variant):
-        return words.way(variant)
+        return words.way(variant, sweep.tls_owner)
     if variant == st.TWIN_1:
         return "plaintext again (control)"
-    if variant == st.TLS and sweep.has_two_choices:
-        return "TLS in the processes"
-    return words.brief_way(variant)
+    return words.brief_way(variant, sweep.tls_owner)
 
 
 def by_load(
@@ -247,8 +303,10 @@ def by_load(
         row_cells = [_cell(scene, variant, metric, is_ready) for variant in variants]
         all_cells += row_cells
         unit = cells.unit_of(row_cells, metric)
-        rows.append([row_title, *(cells.text(cell, unit) for cell in row_cells)])
+        rows.append([row_title, *(cells.split_text(cell, unit) for cell in row_cells)])
     title = _METRIC_TITLES.get(metric, f"{sweep.noun} a second")
+    if any(cell.shares for cell in all_cells):
+        title = f"CPU, {server_name(sweep)} {PLUS}proxy"
     headers = [title, *workload_tables.headings(sweep, variants)]
     return Table(Grid(headers, rows), remark, all_cells)
 

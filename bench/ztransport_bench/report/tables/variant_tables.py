@@ -60,7 +60,7 @@ def additions(scene: Scene) -> Grid:
     rows = []
     for row in scene.costs:
         texts = [added_costs.cell(scene, row.variant, metric) for metric in metrics]
-        rows.append([words.way(row.variant), *texts])
+        rows.append([words.way(row.variant, scene.tls_owner), *texts])
     titles = [added_costs.TITLES[metric] for metric in metrics]
     return Grid(["µs added to plaintext (95 %)", *titles], rows)
 
@@ -94,10 +94,12 @@ def parts(scene: Scene) -> Grid:
     for kind, title in PART_TITLES.items():
         # Both kinds of load compare CPU time, so that metric lists the pairs of variants.
         for pair in scene.find(kind, st.CPU):
-            name = f"{title}: {words.way(pair.over)} vs {words.way(pair.base)}"
+            over = words.way(pair.over, scene.tls_owner)
+            name = f"{title}: {over} vs {words.way(pair.base, scene.tls_owner)}"
             changes = [scene.between(pair.over, pair.base, metric) for metric in metrics]
             rows.append([name, *map(words.change, changes)])
-    return Grid(["part", *(METRIC_TITLES.get(metric, metric) for metric in metrics)], rows)
+    titles = METRIC_TITLES | {st.THROUGHPUT: _rate_title(scene)}
+    return Grid(["part", *(titles.get(metric, metric) for metric in metrics)], rows)
 
 
 def _first_heading(scene: Scene) -> str:
@@ -110,12 +112,16 @@ def _tabulate(title: str, scene: Scene, variants: Sequence[str], columns: Sequen
     for variant in variants:
         if row := scene.of(variant):
             texts = [format_cell(row) for _, format_cell in columns]
-            rows.append([words.way(row.variant), *texts])
+            rows.append([words.way(row.variant, scene.tls_owner), *texts])
     return Grid([title, *(heading for heading, _ in columns)], rows)
 
 
 def _closed_loop_columns(scene: Scene) -> list[Column]:
-    return [("messages/s", _format_rate), _change_column(scene, st.THROUGHPUT), _LIMIT, BYTES]
+    return [(_rate_title(scene), _format_rate), _change_column(scene, st.THROUGHPUT), _LIMIT, BYTES]
+
+
+def _rate_title(scene: Scene) -> str:
+    return "requests/s" if scene.program else "messages/s"
 
 
 def _open_loop_columns() -> list[Column]:
@@ -123,7 +129,7 @@ def _open_loop_columns() -> list[Column]:
         ("achieved/s", _format_rate),
         ("p50", lambda row: words.duration(row.response_us[0.5])),
         ("p90", lambda row: words.duration(row.response_us[0.9])),
-        ("p99 (95 % interval)", lambda row: words.durations(row._judged_p99_us)),
+        ("p99 (95 % interval)", lambda row: words.durations(row.p99_us)),
         ("p99.9", lambda row: words.duration(row.overall._p999_us if row.overall else None)),
         ("slowest", _format_slowest),
         ("generator's delay, p50", lambda row: words.duration(row.send_delay_us.get(0.5))),
@@ -138,7 +144,7 @@ def _cpu_columns(scene: Scene) -> list[Column]:
         _change_column(scene, st.SERVER_CPU),
     ]
     measured_roles = {role for row in scene.costs for role in row.role_cpu_us}
-    columns += [_role_column(role) for role in st.ROLES if role in measured_roles]
+    columns += [_role_column(scene, role) for role in st.ROLES if role in measured_roles]
     if any(row.followers_cpu_us for row in scene.costs):
         columns.append(_FOLLOWERS)
     if not scene.has_targets:
@@ -185,14 +191,15 @@ def _change_column(scene: Scene, metric: str) -> Column:
             return ""
         return words.change(scene.between(row.variant, scene.baseline, metric))
 
-    versus = f"vs {words.way(scene.baseline)}"
+    versus = f"vs {words.way(scene.baseline, scene.tls_owner)}"
     if metric == st.THROUGHPUT:
         return f"{versus} (95 %)", format_cell
     return f"{METRIC_TITLES.get(metric, metric)} {versus}", format_cell
 
 
-def _role_column(role: str) -> Column:
-    return ROLE_TITLES[role], lambda row: _format_number(row.role_cpu_us.get(role))
+def _role_column(scene: Scene, role: str) -> Column:
+    title = scene.program if scene.program and role == "broker" else ROLE_TITLES[role]
+    return title, lambda row: _format_number(row.role_cpu_us.get(role))
 
 
 def _cpu_part_column(title: str, role: str) -> Column:

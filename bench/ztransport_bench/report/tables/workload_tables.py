@@ -69,7 +69,7 @@ def headings(sweep: Sweep, variants: Sequence[str]) -> list[str]:
     if not sweep.has_two_choices:
         return [words.heading(variant) for variant in variants]
     front_proxy = sweep.proxies[0]
-    places = {st.TLS: "processes", GATEWAY_TLS: "gateway", sweep.mesh: "mesh"}
+    places = {st.TLS: "ztransport", GATEWAY_TLS: "gateway", sweep.mesh: "mesh"}
     places[front_proxy] = words.proxy(front_proxy or "").split(" ")[-1]
     texts: list[str] = []
     for variant in variants:

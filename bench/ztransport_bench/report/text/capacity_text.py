@@ -31,14 +31,21 @@ def within(sweep: Sweep) -> str:
 
 def shares(judged: Judged) -> Iterator[str]:
     """State the recommended variant's share of capacity, and name those that show no difference."""
+    sweep = judged.evidence.sweep
     findings = judged.evidence.findings
     if judged.recommended and judged.recommended[0] in findings:
         best = judged.recommended[0]
         best_share = share(judged.capacity[best])
-        baseline = words.way(judged.evidence.sweep.baseline)
-        yield f"The capacity of {words.named(best)} is {best_share} of {baseline}'s."
+        baseline = words.way(sweep.baseline)
+        if best_share != words.CANNOT_TELL:
+            name = words.named(best, sweep.tls_owner)
+            yield f"The capacity of {name} is {best_share} of {baseline}'s."
     for finding, sentence in UNCLEAR.items():
-        names = [words.named(variant) for variant in findings if findings[variant] == finding]
+        names = [
+            words.named(variant, sweep.tls_owner)
+            for variant in findings
+            if findings[variant] == finding
+        ]
         if names:
             yield sentence.format(words.listed(names))
 
@@ -50,6 +57,8 @@ def share(capacity: Capacity) -> str:
     text = f"{100 * capacity.share:,.0f} %"
     low = capacity.share_low
     high = capacity.share_high
+    if low and high and high > words.SPAN_MAX * low:
+        return words.CANNOT_TELL
     if low and high and low < high:
         text += f" ({100 * low:,.0f} to {100 * high:,.0f})"
     return text
@@ -88,7 +97,7 @@ def planning(judged: Judged, variant: str) -> Iterator[str]:
     """State the rate to plan with, and the sustained load that it rests on."""
     sweep = judged.evidence.sweep
     trials = judged.evidence.trials[variant]
-    name = words.named(variant)
+    name = words.named(variant, sweep.tls_owner)
     if trials.sustained_rate:
         yield f"Plan with {trials.sustained_rate:,.0f} {sweep.noun} a second for {name}."
     elif trials.rejection:
@@ -124,7 +133,10 @@ def table(judged: Judged) -> Grid:
         ]
         format_cells = _listed_rate_cells
     variants = sweep.by_choice(judged.capacity)
-    rows = [[words.way(variant), *format_cells(judged, variant)] for variant in variants]
+    rows = [
+        [words.way(variant, sweep.tls_owner), *format_cells(judged, variant)]
+        for variant in variants
+    ]
     return Grid(headers, rows)
 
 
@@ -159,6 +171,14 @@ def remark(sweep: Sweep) -> str:
     if sweep.budget_s:
         text += f" The budget was {words.duration(1e6 * sweep.budget_s)}."
     return text
+
+
+def brief_remark(sweep: Sweep) -> str:
+    """Like `remark`, for the terminal."""
+    if not sweep.is_searched:
+        return remark(sweep)
+    budget = f" The budget was {words.duration(1e6 * sweep.budget_s)}." if sweep.budget_s else ""
+    return f"These rates compare the variants, and promise no p99.{budget}"
 
 
 def p99_by_rate(evidence: Evidence) -> Grid:

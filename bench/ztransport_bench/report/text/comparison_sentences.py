@@ -86,7 +86,8 @@ def _describe_matches(sweep: Sweep, matches: Iterator[_Match]) -> list[str]:
     for match in matches:
         findings = "; ".join(_findings(sweep, match))
         if findings:
-            texts.append(f"Against {match.rival_name}, {words.way(match.variant)} {findings}.")
+            name = words.way(match.variant, sweep.tls_owner)
+            texts.append(f"Against {match.rival_name}, {name} {findings}.")
     return texts
 
 
@@ -103,8 +104,9 @@ def of_grpc(scene: Scene) -> str:
     if not ratios or in_process is None or in_process.server_cpu_us is None:
         return ""
     return (
-        f"With TLS in the process, a call takes {words.supported(in_process.server_cpu_us)} µs of "
-        f"CPU time on the server's side. {' '.join(ratios)}"
+        f"With {words.way(st.TLS, scene.tls_owner)}, a call takes "
+        f"{words.supported(in_process.server_cpu_us)} µs of CPU time on the server's side. "
+        f"{' '.join(ratios)}"
     )
 
 

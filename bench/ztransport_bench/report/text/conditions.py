@@ -4,24 +4,30 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from ztransport_bench.plan.variants import AUTO, GATEWAY_TLS
 from ztransport_bench.record import Record, processors
 from ztransport_bench.record.scenario import Scenario, scenario_of
 from ztransport_bench.report.format import words
-from ztransport_bench.report.text import follower_notes
+from ztransport_bench.report.text import core_notes, follower_notes
 from ztransport_bench.result import Result
 from ztransport_bench.stats import coverage, intervals, scene_names
 from ztransport_bench.stats import statistics as st
-from ztransport_bench.stats.statistics import Summary
-from ztransport_bench.stats.sweep import FIRST_HOP, main_sweep
+from ztransport_bench.stats.statistics import Scene, Summary
+from ztransport_bench.stats.sweep import FIRST_HOP, Sweep, main_sweep
 from ztransport_bench.verdict import crash_log
 from ztransport_bench.verdict.judged import Decision
 
 __all__ = ["caveats", "command", "is_emulated", "line", "notes", "processor"]
 
-CIPHERS = {"TLS_AES_128_GCM_SHA256": "AES-GCM", "TLS_CHACHA20_POLY1305_SHA256": "ChaCha20"}
+CIPHERS = {
+    "TLS_AES_128_GCM_SHA256": "AES-GCM",
+    "TLS_AES_256_GCM_SHA384": "AES-256-GCM",
+    "TLS_CHACHA20_POLY1305_SHA256": "ChaCha20",
+}
+PUBLISHING = "Latency is the time from publishing to delivery."
+_LOOPBACK = "Everything ran over loopback."
 _ONE_CORE = "1 core for both sides"
 _NO_QUOTA = "no CPU quota"
 FILLER = re.compile(r"\((?:R|TM)\)| CPU\b| @.*| \d+-Core.*| Processor\b")
@@ -55,7 +61,7 @@ def setting(summary: Summary) -> Iterator[str]:
     elif scenario.targets:
         yield "The load came from this machine."
     else:
-        yield "Everything ran over loopback."
+        yield _LOOPBACK
     if scenario.emulated_rtt_s:
         yield f"A round trip of {words.duration(1e6 * scenario.emulated_rtt_s)} was emulated."
     if _describe_cores(manifest) == _ONE_CORE:
@@ -63,8 +69,50 @@ def setting(summary: Summary) -> Iterator[str]:
     if (quota := _describe_quota(_environments(manifest))) != _NO_QUOTA:
         yield f"There was a {quota.replace('quota', 'quota of')}."
     cipher = CIPHERS.get(_cipher_suite(manifest))
-    if cipher and "AES" not in cipher:
+    if cipher and cipher != "AES-GCM" and not scenario.program:  # That has `tls_parameters`.
         yield f"The cipher was {cipher}."
+
+
+def brief_setting(summary: Summary, sweep: Sweep, scenes: Sequence[Scene]) -> list[str]:
+    """Like `setting`, with the cores and the machine's state. The usual case is one sentence."""
+    place, *unusual = setting(summary)
+    machine = coverage.machine(summary)
+    is_rough = any(scene.rough for scene in summary.scenes)  # A note says that.
+    state = f"a {machine}" if machine in (coverage.QUIET, coverage.BUSY) and not is_rough else ""
+    priority = "at high priority" if sweep.stated and sweep.stated.has_high_priority else ""
+    one_core = core_notes.one_core(summary.manifest, sweep, scenes)
+    if one_core and place == _LOOPBACK:
+        where = f"{one_core} of {state}" if state else one_core
+        how = f"over loopback and {priority}" if priority else "over loopback"
+        return [f"{where}, {how}.", *unusual]
+    return [
+        place,
+        *unusual,
+        core_notes.sentences(summary.manifest, scenes),
+        state and f"This was {state}.",
+        priority and f"Latency was measured {priority}.",
+    ]
+
+
+def tls_parameters(manifest: Record) -> str:
+    """Name the cipher and the key exchange that all variants used; empty if none had TLS."""
+    cipher = CIPHERS.get(_cipher_suite(manifest))
+    if not cipher:
+        return ""
+    names = [cipher.replace("AES-GCM", "AES-128").removesuffix("-GCM")]
+    if group := manifest["negotiated"].get("group"):
+        names.append(group)
+    return f"All TLS is 1.3, with {words.listed(names)}."
+
+
+def exposure(summary: Summary, sweep: Sweep) -> Iterator[str]:
+    """Name the variants with plaintext behind the gateway, unless the table groups them."""
+    exposed = [name for name in sweep.by_choice(sweep.variants) if sweep.has_plaintext_inside(name)]
+    has_groups = not summary.scenario.sizes or sweep.has_two_choices
+    if exposed and not sweep.is_cluster:
+        yield "Every variant has plaintext from gateway to broker: see --pattern cluster."
+    elif exposed and not has_groups:
+        yield f"These have plaintext from gateway to broker: {'; '.join(map(words.way, exposed))}."
 
 
 def processor(environment: Record) -> str:
@@ -255,12 +303,15 @@ def _crash_notes(manifest: Record) -> Iterator[str]:
 def lost_call_notes(summary: Summary) -> Iterator[str]:
     """Count the calls of the user's client that never returned, with those outside the windows."""
     if lost := crash_log.lost_calls(summary.manifest):
-        counts = [f"{calls:,} with {words.way(variant)}" for variant, calls in lost.items()]
+        counts = [
+            f"{calls:,} with {words.way(variant, summary.scenario.tls_owner)}"
+            for variant, calls in lost.items()
+        ]
         yield f"Messages were lost, so their calls never returned: {words.listed(counts)}."
 
 
 def _unanswered_notes(summary: Summary) -> Iterator[str]:
-    if names := [words.way(name) for name in summary._unanswered]:
+    if names := [words.way(name, summary.scenario.tls_owner) for name in summary._unanswered]:
         yield (
             f"No call to {words.listed(names)} was answered or acknowledged, so the figures time "
             "only your client's queue, and its messages may have been dropped."
@@ -319,7 +370,7 @@ def _machine_notes(manifest: Record) -> Iterator[str]:
         yield "This is a debug build, several times slower than a release: run make build."
     has_cpu_time = not scenario.targets or scenario.has_pids or scenario.client
     if has_cpu_time and any(map(processors.hides_interrupt_time, environments)):
-        yield "CPU time leaves out interrupts on this kernel; on loopback they are about 30 %."
+        yield "CPU time leaves out interrupts on this kernel, so it is too low."
     if scenario.emulated_rtt_s:
         yield "The emulated delay has no loss, bandwidth limit, TCP handshake or slow start."
     if any(map(_lacks_aes, environments)) and "AES" in _cipher_suite(manifest):
@@ -353,7 +404,10 @@ def _proxy_notes(manifest: Record) -> Iterator[str]:
 
 def _cut_notes(manifest: Record) -> Iterator[str]:
     cut = manifest.get("cut_variants", ())
-    if names := ["mutual TLS" if name == st.MTLS else words.named(name) for name in cut]:
+    if names := [
+        "mutual TLS" if name == st.MTLS else words.named(name, scenario_of(manifest).tls_owner)
+        for name in cut
+    ]:
         yield f"--duration left no time for {words.listed(names)}."
 
 
@@ -407,12 +461,16 @@ def _roughness_notes(summary: Summary) -> Iterator[str]:
     elif coverage.machine(summary) in (coverage.QUIET, coverage.UNSTEADY, coverage.UNKNOWN):
         yield f"Rough, from a disturbed window: {'; '.join(map(scene_names.title, scenes))}."
     else:
-        yield "Rough: the machine was busy, so disturbed windows count too. See bench doctor."
+        yield "The machine was busy, so the figures are rough: see ztransport bench doctor."
 
 
 def _failed_window_notes(summary: Summary) -> Iterator[str]:
     all_costs = [costs for scene in summary.scenes for costs in scene.costs]
-    names = {words.way(costs.variant) for costs in all_costs if costs.is_thin and not costs.rough}
+    names = {
+        words.way(costs.variant, summary.scenario.tls_owner)
+        for costs in all_costs
+        if costs.is_thin and not costs.rough
+    }
     if names:
         yield f"Most windows failed for {'; '.join(sorted(names))}: see --verbose."
 

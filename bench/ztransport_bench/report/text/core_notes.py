@@ -12,6 +12,7 @@ from ztransport_bench.record.recorded_cores import broker_count, core_of, server
 from ztransport_bench.record.scenario import scenario_of
 from ztransport_bench.report.format import words
 from ztransport_bench.stats.statistics import Scene
+from ztransport_bench.stats.sweep import Sweep
 
 
 class _Cores(NamedTuple):
@@ -41,6 +42,27 @@ def sentences(manifest: Record, scenes: Sequence[Scene]) -> str:
     if len(distinct_clauses) == 1:
         return f"The servers {distinct_clauses.pop()}."
     return " ".join(f"{subject} {clause}." for subject, clause in clauses.items())
+
+
+def one_core(manifest: Record, sweep: Sweep, scenes: Sequence[Scene]) -> str:
+    """Say, as a clause, that servers and proxies all had the same core; empty if they had not."""
+    if not scenes or sweep.has_targets:
+        return ""
+    proxies = []
+    for scene in scenes:
+        cores = set(server_cores(manifest, scene.workload))
+        cores |= {core_of(manifest, scene.workload, role) for role, _ in _proxies(manifest, scene)}
+        if len(cores) > 1:
+            return ""
+        proxies += [words.proxy(costs.variant) for costs in scene.costs]
+    has_proxies = any(any(_proxies(manifest, scene)) for scene in scenes)
+    if sweep.program and has_proxies:
+        names = [sweep.program, *dict.fromkeys(filter(None, proxies))]
+        return f"{words.listed(names)} shared one core"
+    if has_proxies:
+        return "Servers and proxies shared one core"
+    server = sweep.program or ("The servers" if sweep.has_gateway else "The server")
+    return f"{server} had one core"
 
 
 def with_effect(manifest: Record, scenes: Sequence[Scene]) -> str:

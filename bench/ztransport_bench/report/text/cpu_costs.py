@@ -23,23 +23,38 @@ def sentences(
     `subject` names the choice. A brief sentence follows one that has said what is added.
     """
     sweep = evidence.sweep
-    rival = rival_of(sweep, chosen)
     for scene in (sweep.stated, sweep.closed):
         if scene is None:
             continue
-        added = added_percent(scene, chosen)
-        if not added:
+        text = added_clause(sweep, scene, chosen, subject, "" if is_brief else " to the CPU time")
+        if not text:
             # Without a figure for plaintext, the two may still be compared with each other.
             if saving := _saving(evidence, scene, chosen, subject):
                 return [saving]
             continue
-        text = f"{subject} adds {added}"
-        if not is_brief:
-            text += " to the servers' CPU time"
-        if rival and (rivals := added_percent(scene, rival)):
-            text += f", and {short_name(sweep, rival)} adds {rivals}"
         return [_under_load(evidence, scene, text), *_savings_that_bounds_hide(evidence, chosen)]
     return []
+
+
+def added_clause(
+    sweep: Sweep, scene: Scene, variant: str, subject: str, ending: str, metric: str = st.SERVER_CPU
+) -> str:
+    """Say what a variant and its rival add to plaintext; empty if they cannot be compared."""
+    added = added_percent(scene, variant, metric)
+    if not added:
+        return ""
+    rival = rival_of(sweep, variant)
+    rivals = added_percent(scene, rival, metric) if rival else ""
+    rival_name = short_name(sweep, rival) if rival else ""
+    if added == words.CANNOT_TELL:
+        if rivals == words.CANNOT_TELL:
+            return f"the run cannot tell what {subject} or {rival_name} adds{ending}"
+        clause = f"the run cannot tell what {subject} adds{ending}"
+        return f"{clause}, but {rival_name} adds {rivals}" if rivals else clause
+    clause = f"{subject} adds {added}{ending}"
+    if rivals == words.CANNOT_TELL:
+        return f"{clause}, but the run cannot tell what {rival_name} adds"
+    return f"{clause}, and {rival_name} adds {rivals}" if rivals else clause
 
 
 def _savings_that_bounds_hide(evidence: Evidence, chosen: str) -> list[str]:
@@ -47,7 +62,11 @@ def _savings_that_bounds_hide(evidence: Evidence, chosen: str) -> list[str]:
     sweep = evidence.sweep
     rival = rival_of(sweep, chosen)
     comparison = paired(sweep.stated or sweep.closed, rival or chosen, st.PLAIN, st.SERVER_CPU)
-    if rival is None or comparison is None or comparison.cost == terms.DEARER:
+    if rival is None or comparison is None:
+        return []
+    scene = sweep.stated or sweep.closed
+    is_vague = scene and words.CANNOT_TELL in (added_percent(scene, one) for one in (chosen, rival))
+    if comparison.cost == terms.DEARER and not is_vague:
         return []
     for scene in (sweep.stated, sweep.closed):
         if scene and (saving := _saving(evidence, scene, chosen, name(sweep, chosen))):
@@ -56,7 +75,7 @@ def _savings_that_bounds_hide(evidence: Evidence, chosen: str) -> list[str]:
 
 
 def added_percent(scene: Scene, variant: str, metric: str = st.SERVER_CPU) -> str:
-    """Format what a variant adds to a time of plaintext's; empty if the run cannot tell."""
+    """Format what a variant adds to a time of plaintext's; empty if they do not compare."""
     comparison = paired(scene, variant, st.PLAIN, metric)
     if comparison is None or scene.obstacle(variant, st.PLAIN):
         return ""
@@ -68,6 +87,8 @@ def added_percent(scene: Scene, variant: str, metric: str = st.SERVER_CPU) -> st
     # A ± that reaches zero would make a clear cost look like none.
     if comparison.cost == terms.DEARER and reach < percent:
         return f"{percent:,} % ±{reach:,}"
+    if ratio.high >= words.BOUND_MAX:
+        return words.CANNOT_TELL
     return f"at most {max(1, math.ceil(100 * (ratio.high - 1))):,} %"
 
 
@@ -106,17 +127,15 @@ def rival_of(sweep: Sweep, chosen: str) -> str | None:
 
 def name(sweep: Sweep, variant: str) -> str:
     """Name a variant in a sentence, with its plaintext hop unless two choices imply that."""
-    if sweep.has_two_choices:
-        return "TLS in the processes" if variant == st.TLS else words.named(variant)
-    if sweep.is_cluster and sweep.has_plaintext_inside(variant):
-        return f"{words.way(variant)} {EXPOSED}"
-    return words.named(variant)
+    if not sweep.has_two_choices and sweep.is_cluster and sweep.has_plaintext_inside(variant):
+        return f"{words.way(variant, sweep.tls_owner)} {EXPOSED}"
+    return words.named(variant, sweep.tls_owner)
 
 
 def short_name(sweep: Sweep, variant: str) -> str:
-    """Like `name`, but brief for the one proxy of each of two choices."""
+    """Like `name`, but brief for a proxy that no other variant can be taken for."""
     if sweep.has_two_choices and variant == sweep.mesh:
         return "the mesh"
-    if sweep.has_two_choices and variant == sweep.proxies[0]:
+    if (sweep.has_two_choices or not sweep.is_cluster) and variant == sweep.proxies[0]:
         return words.proxy(variant)
     return name(sweep, variant)

@@ -60,6 +60,8 @@ def _cpu_share_note(summary: Summary, main: Sweep, brokers: int) -> Iterator[str
 def hops(variant: Variant, sweep: Sweep) -> list[Hop]:
     """List the hops of a request, and then the hop of its copies to the followers."""
     request_hops = variant.hops(via_gateway=sweep.has_gateway)
+    if sweep.program:
+        return [*request_hops[:-1], request_hops[-1]._replace(destination=sweep.program)]
     if not variant.followers:
         return request_hops
     security = variant.brokers("gateway")[-1].entry.listens

@@ -41,7 +41,7 @@ class _Outcome(NamedTuple):
 
 
 def sentences(summary: Summary, judged: Judged) -> list[str]:
-    """Say where the advice also holds, where it does not, and which workload costs the most."""
+    """Say where the advice also holds, and where it does not."""
     sweep = judged.evidence.sweep
     advised = recommendation_text.advised(judged)
     chosen = _chosen_variants(advised, judged.first_hop)
@@ -66,12 +66,7 @@ def sentences(summary: Summary, judged: Judged) -> list[str]:
     if won_phrases:
         subject = "Both choices also win" if len(chosen) > 1 else "That choice also wins"
         texts.append(f"{subject} {words.listed(won_phrases)}.")
-    texts += doubts
-    if advised:
-        # If the text so far ends with large messages, the next sentence names them briefly.
-        follows_large = not doubts and PHRASES[CLUSTER_LARGE] in won_phrases
-        texts += _dearest(summary, sweep, advised[0], follows_large=follows_large)
-    return texts
+    return [*texts, *doubts]
 
 
 def _chosen_variants(advised: tuple[str, ...], first_hop: tuple[str, ...]) -> list[str]:
@@ -125,8 +120,13 @@ def _is_sound(scene: Scene, variant: str) -> bool:
     return costs is not None and not costs.failed and not scene.obstacle(variant)
 
 
-def _dearest(summary: Summary, sweep: Sweep, chosen: str, *, follows_large: bool) -> Iterator[str]:
+def largest_loss(summary: Summary, judged: Judged) -> Iterator[str]:
     """Name the workload in which the choice loses the most throughput, unless the table has it."""
+    sweep = judged.evidence.sweep
+    advised = recommendation_text.advised(judged)
+    if not advised:
+        return
+    chosen = advised[0]
     closed = [scene for scene in summary.scenes if scene.load == "closed"]
     closed = [scene for scene in closed if scene.workload in (sweep.workload, *PHRASES)]
     scene = max(closed, key=lambda scene: _throughput_loss(scene, chosen), default=None)
@@ -136,8 +136,6 @@ def _dearest(summary: Summary, sweep: Sweep, chosen: str, *, follows_large: bool
     if not loss:
         return
     opening = words.capitalised(PHRASES[scene.workload])
-    if follows_large and scene.workload == CLUSTER_LARGE:
-        opening = "At 64 KiB"
     name = cpu_costs.name(sweep, chosen)
     text = f"{opening}, {name} loses {words.percent(loss)} of plaintext's throughput"
     rival = cpu_costs.rival_of(sweep, chosen)

@@ -35,7 +35,7 @@ class Advice(NamedTuple):
     first_hop: list[str]
     """The same for a private network behind the gateway; empty without a second choice."""
     remarks: list[str]
-    """The variants that are ruled out, and what else to measure."""
+    """The sustained load, the variants that are ruled out, and what else to measure."""
 
 
 def text(summary: Summary, judged: Judged) -> str:
@@ -59,7 +59,7 @@ def advice_of(summary: Summary, judged: Judged) -> Advice:
         remarks = list(ruled_out(judged)) if evidence.sweep._steps else []
     elif evidence.points:
         main = list(_rate_sentences(judged))
-        remarks = list(ruled_out(judged))
+        remarks = [*_p99_evidence(judged), *ruled_out(judged)]
     else:
         main = [_TOO_LITTLE]
         remarks = []
@@ -150,23 +150,34 @@ def _rate_sentences(judged: Judged) -> Iterator[str]:
 
 
 def _choice_sentences(judged: Judged) -> Iterator[str]:
-    """Name the cheapest variant, with the evidence for its p99, and its cost."""
+    """Name the cheapest variant, with its budget and its cost."""
     evidence = judged.evidence
     sweep = evidence.sweep
-    # Of several variants that tie, the one that had sustained load has the most to report.
-    tested = max(judged.recommended, key=lambda variant: bool(evidence.points[variant].unbroken))
+    tested = _most_tested(judged)
     stated_rate = sweep.stated.rate if sweep.stated else None
+    is_the_advice = advised(judged) == (tested,)
+    has_met_budget = bool(sweep.budget_s and judged.sustained_rate)
     yield verdict(judged)
     if evidence.rate != (stated_rate or 0):
         yield f"It carries {evidence.rate:,.0f} {sweep.noun} a second."
-    of_p99 = []
-    if sweep.budget_s and judged.sustained_rate:
-        subject = "Its" if advised(judged) == (tested,) else f"With {words.way(tested)}, the"
-        of_p99.append(f"{subject} p99 stays within {words.duration(1e6 * sweep.budget_s)}.")
-    of_p99 += sustained_load_notes.observed(evidence, tested)
-    of_p99 += sustained_load_notes.caveat(evidence, tested)
-    yield from of_p99
-    yield from _cost_sentences(judged, follows_verdict=not of_p99)
+    if has_met_budget:
+        subject = "Its" if is_the_advice else f"With {words.way(tested, sweep.tls_owner)}, the"
+        yield f"{subject} p99 stays within {words.duration(1e6 * (sweep.budget_s or 0))}."
+    yield from _cost_sentences(judged, follows_verdict=is_the_advice or not has_met_budget)
+
+
+def _most_tested(judged: Judged) -> str:
+    """Of several variants that tie, the one that had sustained load has the most to report."""
+    points = judged.evidence.points
+    return max(judged.recommended, key=lambda variant: bool(points[variant].unbroken))
+
+
+def _p99_evidence(judged: Judged) -> Iterator[str]:
+    """Say what the recommended variant's p99 rests on."""
+    evidence = judged.evidence
+    if judged.recommended and not evidence.sweep.has_targets:
+        yield from sustained_load_notes.observed(evidence, _most_tested(judged))
+        yield from sustained_load_notes.caveat(evidence, _most_tested(judged))
 
 
 def _cost_sentences(judged: Judged, *, follows_verdict: bool = False) -> list[str]:
@@ -189,13 +200,13 @@ def verdict(judged: Judged) -> str:
     evidence = judged.evidence
     sweep = evidence.sweep
     variants = advised(judged)
-    names = " or ".join(map(words.named, variants))
+    names = " or ".join(words.named(variant, sweep.tls_owner) for variant in variants)
     if sweep.is_cluster and sweep.has_plaintext_inside(variants[0]):
         choice = evidence.first_hop if judged.first_hop else evidence.choice
         separator = ", " if len(variants) > 1 else " "
         return _sentence(sweep, f"use {names}{separator}{cpu_costs.EXPOSED}", variants, choice)
     if sweep.has_two_choices:
-        names = names.replace("in the process", "in the processes")
+        names = "ztransport's TLS" if variants == (st.TLS,) else names
         return _sentence(sweep, f"use {names}", variants, evidence.choice, IF_EVERY_HOP)
     advice = f"use {names}"
     if sweep.is_cluster and variants in ((st.TLS,), (st.MTLS,)):
@@ -287,8 +298,9 @@ def _no_choice(judged: Judged, load: str) -> str:
         return f"No {kind} is shown to carry {load}."
     fastest, throughput = evidence.shortfall
     servers = math.ceil((evidence.rate or 0) / throughput)
+    name = words.way(fastest, evidence.sweep.tls_owner)
     return (
-        f"No {kind} carries {load}. One server with {words.way(fastest)} reached "
+        f"No {kind} carries {load}. One server with {name} reached "
         f"{words.count(throughput)}/s, so plan for {servers:,} such servers or more."
     )
 
@@ -309,7 +321,8 @@ def _with_reasons(evidence: Evidence, reasons: Mapping[str, terms.Reason]) -> st
         if reason.cause in terms.OUTDONE:  # The costs and capacities show those.
             continue
         cause = miss_notes.reason(evidence, variant, reason)
-        parts.append(f"{words.way(variant)} ({cause}){_source(evidence, variant, reason)}")
+        name = words.way(variant, evidence.sweep.tls_owner)
+        parts.append(f"{name} ({cause}){_source(evidence, variant, reason)}")
     return "; ".join(parts)
 
 

@@ -10,7 +10,7 @@ from ztransport_bench.plan.sizes_option import shown_item
 from ztransport_bench.plan.variants import TWINS
 from ztransport_bench.report.format import words
 from ztransport_bench.report.tables import summary_tables
-from ztransport_bench.report.tables.summary_tables import IsReady, Section, always_ready
+from ztransport_bench.report.tables.summary_tables import IsReady, Section, Table, always_ready
 from ztransport_bench.report.text import cpu_costs, recommendation_text, tail_text
 from ztransport_bench.result import Result
 from ztransport_bench.stats import scene_names
@@ -170,21 +170,34 @@ def scenes_by_title(sizes: Sweeps, metric: str) -> dict[str, Scene]:
     return rows
 
 
-def sections(sizes: Sweeps, is_ready: IsReady = always_ready) -> list[Section]:
+def tables(sizes: Sweeps, is_ready: IsReady = always_ready) -> dict[str, Table]:
     """Tabulate each metric with a row for each size, so that a trend reads downwards."""
     sweep = sizes[min(sizes)]
-    at_rates = list(scenes(sizes, st.P50).values())
-    latencies = summary_tables.latency_metrics(sweep, at_rates)
-    remarks = {st.THROUGHPUT: costly_sizes(sizes), tail_metric(at_rates): _tail_remark(sizes)}
-    remarks[latencies[-1]] = f"{remarks.get(latencies[-1], '')} {_sustained_p99s(sizes)}".strip()
-    tables = []
+    latencies = summary_tables.latency_metrics(sweep, list(scenes(sizes, st.P50).values()))
+    by_metric = {}
     for metric in (st.THROUGHPUT, *latencies, st.SERVER_CPU):
         if rows := scenes_by_title(sizes, metric):
-            remark = remarks.get(metric, "") if all(map(is_ready, rows.values())) else ""
-            tables.append(
-                summary_tables.by_load(sweep, variants(sizes), rows, metric, is_ready, remark)
-            )
-    return summary_tables.finished(tables, sweep)
+            has_remark = metric == st.THROUGHPUT and all(map(is_ready, rows.values()))
+            remark = costly_sizes(sizes) if has_remark else ""
+            table = summary_tables.by_load(sweep, variants(sizes), rows, metric, is_ready, remark)
+            by_metric[metric] = table
+    return by_metric
+
+
+def sections(sizes: Sweeps) -> list[Section]:
+    """Return the `tables` for the page, which also has remarks on the tail."""
+    sweep = sizes[min(sizes)]
+    at_rates = list(scenes(sizes, st.P50).values())
+    highest = summary_tables.latency_metrics(sweep, at_rates)[-1]
+    remarked = []
+    for metric, table in tables(sizes).items():
+        remarks = [table.remark]
+        if metric == tail_metric(at_rates):
+            remarks.append(_tail_remark(sizes))
+        if metric == highest:
+            remarks.append(_sustained_p99s(sizes))
+        remarked.append(table._replace(remark=" ".join(filter(None, remarks))))
+    return summary_tables.finished(remarked, sweep)
 
 
 def costly_sizes(sizes: Sweeps) -> str:
@@ -227,7 +240,8 @@ def _tail_remark(sizes: Sweeps) -> str:
     metric = tail_metric(at_rates.values())
     figures = []
     for size, scene in at_rates.items():
-        if variant and (added := cpu_costs.added_percent(scene, variant, metric)):
+        added = cpu_costs.added_percent(scene, variant, metric) if variant else ""
+        if added not in ("", words.CANNOT_TELL):
             figures.append((added, size_name(size)))
     sentences = list(tail_text.priority_notes(at_rates.values(), metric))
     if variant and figures:
@@ -249,6 +263,6 @@ def _sustained_p99s(sizes: Sweeps) -> str:
                 figures_by_variant[costs.variant].append(f"{p99} at {size_name(size)}")
     sentences = []
     for variant, figures in figures_by_variant.items():
-        name = words.way(variant)
+        name = words.way(variant, sizes[min(sizes)].tls_owner)
         sentences.append(f"The sustained p99 with {name} was {words.listed(figures)}.")
     return " ".join(sentences)

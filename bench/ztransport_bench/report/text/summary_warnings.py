@@ -91,7 +91,7 @@ def _limit(scene: Scene, costs: Costs) -> str:
 def _variant_names(scene: Scene, variants: Sequence[str]) -> str:
     if len(variants) == len(scene.costs) > 1:
         return "every target" if scene.has_targets else "every variant"
-    return words.listed([words.brief_way(variant) for variant in variants])
+    return words.listed([words.brief_way(variant, scene.tls_owner) for variant in variants])
 
 
 def _lost_by_variant(scene: Scene, outcome: str) -> str:
@@ -101,7 +101,8 @@ def _lost_by_variant(scene: Scene, outcome: str) -> str:
     for costs in scene.costs:
         if count := getattr(costs, outcome):
             shares.append(count / max(count, costs.offered))
-            parts.append(f"{count:,} ({words.percent(shares[-1])}) with {words.way(costs.variant)}")
+            name = words.way(costs.variant, scene.tls_owner)
+            parts.append(f"{count:,} ({words.percent(shares[-1])}) with {name}")
     # A handler that rejects some messages does so in every variant, and one figure says that.
     is_usual = outcome == "rejected" and len(shares) == len(scene.costs)
     if is_usual and _NOTABLE_SHARE <= max(shares) <= _SIMILAR_FACTOR * min(shares):

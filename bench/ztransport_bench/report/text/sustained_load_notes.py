@@ -27,7 +27,7 @@ def observed(evidence: Evidence, variant: str) -> Iterator[str]:
             outcome += f"; the slowest of {tail.count:,} {evidence.sweep.noun} took "
             outcome += words.duration(tail.slowest_us)
         opening = f"In {tail.seconds:.3g} s of sustained load at {load.rate:,.0f}/s"
-        yield f"{opening}, {words.way(variant)} {outcome}."
+        yield f"{opening}, {words.way(variant, evidence.sweep.tls_owner)} {outcome}."
         if tail.is_cut:
             planned = f"{tail._planned_s:.3g} s"
             yield f"That load was shortened from {planned}: its messages must fit in memory."
@@ -48,7 +48,8 @@ def with_background(evidence: Evidence) -> Iterator[str]:
     for variant, load in loads.items():
         if load.tail.server_cpu_us:
             cpu_time = words.duration(load.tail.server_cpu_us)
-            figures.append(f"{cpu_time} with {words.way(variant)} at {load.rate:,.0f}/s")
+            name = words.way(variant, evidence.sweep.tls_owner)
+            figures.append(f"{cpu_time} with {name} at {load.rate:,.0f}/s")
     if figures:
         singular_noun = evidence.sweep.singular_noun
         yield (
@@ -87,8 +88,9 @@ def caveat(evidence: Evidence, variant: str) -> Iterator[str]:
         return
     nearest = min(short_trials, key=lambda trial: abs(trial.rate - (evidence.rate or 0)))
     if not evidence.points[variant].unbroken:
+        name = words.way(variant, evidence.sweep.tls_owner)
         yield (
-            f"The p99 of {words.way(variant)} was within {words.duration(1e6 * budget_s)} in "
+            f"The p99 of {name} was within {words.duration(1e6 * budget_s)} in "
             f"windows of {words.duration(1e6 * nearest.tail.window_s)}, but those can hide a "
             "pause: measure with --rate and --p99 to check."
         )
@@ -106,6 +108,6 @@ def tail_notes(sweep: Sweep) -> Iterator[str]:
     for costs in rows:
         if costs.unbroken:
             p99 = words.duration(costs.unbroken.p99_us)
-            figures.append(f"{p99} with {words.way(costs.variant)}")
+            figures.append(f"{p99} with {words.way(costs.variant, sweep.tls_owner)}")
     if figures:
         yield f"These short windows can hide pauses. The sustained p99 was {words.listed(figures)}."

@@ -23,8 +23,7 @@ def sentences(sweep: Sweep) -> Iterator[str]:
     if clause := added_clause(sweep):
         yield f"{words.capitalised(clause)}."
     yield from priority_notes([scene], tail_metric([scene]))
-    if st.P99 not in summary_tables.latency_metrics(sweep, [scene]):
-        yield from _hidden_p99_note(scene)
+    yield from hidden_p99_note(sweep)
 
 
 def added_clause(sweep: Sweep) -> str:
@@ -34,14 +33,8 @@ def added_clause(sweep: Sweep) -> str:
     if scene is None or variant is None:
         return ""
     metric = tail_metric([scene])
-    added = cpu_costs.added_percent(scene, variant, metric)
-    if not added:
-        return ""
-    clause = f"{cpu_costs.name(sweep, variant)} adds {added} to the {metric}"
-    rival = cpu_costs.rival_of(sweep, variant)
-    if rival and (rivals := cpu_costs.added_percent(scene, rival, metric)):
-        clause += f", and {cpu_costs.short_name(sweep, rival)} adds {rivals}"
-    return clause
+    name = cpu_costs.name(sweep, variant)
+    return cpu_costs.added_clause(sweep, scene, variant, name, f" to the {metric}", metric)
 
 
 def priority_notes(scenes: Collection[Scene], metric: str = st.P99) -> Iterator[str]:
@@ -55,8 +48,11 @@ def priority_notes(scenes: Collection[Scene], metric: str = st.P99) -> Iterator[
         yield f"The load had high priority at {rates}, so there {effect}."
 
 
-def _hidden_p99_note(scene: Scene) -> Iterator[str]:
+def hidden_p99_note(sweep: Sweep, *, is_brief: bool = False) -> Iterator[str]:
     """Name a p99 that is far above another variant's, which a table of p90s would hide."""
+    scene = sweep.stated
+    if scene is None or st.P99 in summary_tables.latency_metrics(sweep, [scene], is_brief=is_brief):
+        return
     bounds = {}
     for costs in scene.costs:
         interval = cells.p99_interval(costs)
@@ -71,5 +67,5 @@ def _hidden_p99_note(scene: Scene) -> Iterator[str]:
         for variant in (worst, best):
             cell = cells.cell_of(scene, variant, st.P99)
             interval_text = cells.text(cell, cells.unit_of([cell], st.P99))
-            figures.append(f"{interval_text} with {words.named(variant)}")
+            figures.append(f"{interval_text} with {words.named(variant, scene.tls_owner)}")
         yield f"The p90 hides rare delays: the p99 is {words.listed(figures)}."
