@@ -127,7 +127,7 @@ def test_only_the_closed_loop_shows_that_a_proxy_relieves_the_server(closed_shar
     run = uvicorn_run(shares={(ECHO, "open"): 0.6, (ECHO, "closed"): closed_share})
     sentence = (
         "If uvicorn's own core is your limit, use nginx on another core: at full load, it takes "
-        "33 % ±2 of the work off uvicorn."
+        "33 % ±1 of the work off uvicorn."
     )
     for text in (text_of(run), in_full(evaluate(run))):
         assert (sentence in text, "another core" in text) == (has_relief, has_relief)
@@ -144,7 +144,7 @@ def test_a_default_run_names_the_workload_in_which_a_proxy_relieves_the_server()
     run = run_of(others=OTHERS, p99_budget_s=None)
     run.manifest["scenario"]["shown"] = [ECHO]
     text = text_of(with_proxy_share(run, {("cluster-64k", "closed"): 0.5}))
-    assert "nginx on another core would relieve the server by 23 % ±2 with 64 KiB." in text
+    assert "nginx on another core would relieve the server by 23 % ±1 with 64 KiB." in text
 
 
 @pytest.mark.parametrize(("control_us", "has_row"), [(100, False), (103, False), (120, True)])

@@ -123,18 +123,19 @@ def _texts_by_heading(
 
 def _cpu_texts(sweep: Sweep, variants: Sequence[str], column_cells: Sequence[Cell]) -> list[Texts]:
     """Format the servers' CPU time, and in a second column what the proxies add to it."""
-    group = f"CPU µs a {sweep.singular_noun}"
+    unit = f"a {sweep.singular_noun}"
     sums = [cells.split_text(cell, "").partition(f" {PLUS}") for cell in column_cells]
-    texts = [(Heading.of(server_name(sweep), group), [server for server, _, _ in sums])]
-    if any(cell.shares for cell in column_cells):
-        title = f"{PLUS}proxies" if sweep.mesh in variants else f"{PLUS}proxy"
-        figures = [proxy.removesuffix(f" {cells.MARK}") for _, _, proxy in sums]
-        width = max(map(len, figures))
-        added = []
-        for (_, _, proxy), figure in zip(sums, figures, strict=True):
-            added.append(proxy and f"{PLUS}{' ' * (width - len(figure))}{proxy}")
-        texts.append((Heading.of(title, group), added))
-    return texts
+    servers = [server for server, _, _ in sums]
+    if not any(cell.shares for cell in column_cells):
+        return [(Heading.of(unit, "CPU µs"), servers)]
+    figures = [proxy.removesuffix(f" {cells.MARK}") for _, _, proxy in sums]
+    width = max(map(len, figures))
+    proxies = []
+    for (_, _, proxy), figure in zip(sums, figures, strict=True):
+        proxies.append(proxy and f"{PLUS}{' ' * (width - len(figure))}{proxy}")
+    group = f"CPU µs {unit}"
+    title = f"{PLUS}proxies" if sweep.mesh in variants else f"{PLUS}proxy"
+    return [(Heading.of(server_name(sweep), group), servers), (Heading.of(title, group), proxies)]
 
 
 def server_name(sweep: Sweep) -> str:

@@ -72,5 +72,5 @@ def _share(relief: Comparison) -> str:
     """Format the saving. A ± that reaches zero would make a clear one look like none."""
     ratio = relief.ratio
     percent = round(100 * (1 - ratio.median))
-    reach = math.ceil(100 * words.reach(ratio))
+    reach = max(1, math.ceil(100 * words.reach(ratio)))
     return f"{percent} % ±{reach}" if reach < percent else f"about {percent} %"
