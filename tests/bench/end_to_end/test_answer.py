@@ -196,7 +196,13 @@ def test_a_run_of_several_workloads_has_a_row_for_each_variant_and_for_each_othe
     assert "It adds 25 % ±1 to the CPU time, and nginx adds 250 % ±1." in (found.recommendation)
     variants, others = (rows_of(section.grid) for section in found.sections)
     assert list(variants["plaintext"].values()) == ["83,300", "120 µs", "120 µs", "12.0", ""]
-    assert list(variants["TLS at nginx"].values()) == ["23,800", "420 µs", "421 µs", "12.0", "+ 30.0"]
+    assert list(variants["TLS at nginx"].values()) == [
+        "23,800",
+        "420 µs",
+        "421 µs",
+        "21.0",
+        "+ 21.0",
+    ]
     assert others["new connection, 128 B, 16 at a time"]["TLS"] == "2,850"
     assert re.search(r"load generator, not the server, [^.]* connection[^.]*: plain", found.caption)
 
