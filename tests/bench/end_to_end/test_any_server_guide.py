@@ -60,4 +60,5 @@ def test_a_command_of_the_guide_measures_its_server(name, line):
     assert len({row["variant"] for row in rows}) == len(variants)
     assert not any(row["failed"] or row["rejected"] for row in rows)
     assert all(row["server_process_us_per_message"] > 0 for row in rows)
-    assert len(runs.run.manifest["tls"]["hops"]) == len({*variants} - {"plain"})
+    captured = {key.removesuffix("-before") for key in runs.run.manifest["tls"]["hops"]}
+    assert captured == {row["variant"] for row in rows} - {"plain"}
