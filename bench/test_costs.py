@@ -36,5 +36,6 @@ def test_the_record_is_complete(ztransport_measurement: Measurement) -> None:
 def test_the_html_page_contains_the_summary_sentences(ztransport_measurement: Measurement) -> None:
     """The HTML page has the recommendation that the terminal shows."""
     assert ztransport_measurement.fault is None
-    sentence = answer.of(ztransport_measurement.result).recommendation
-    assert sentence in html.unescape(ztransport_measurement.page.read_text(encoding="utf-8"))
+    recommendation = answer.of(ztransport_measurement.result).recommendation
+    page = html.unescape(ztransport_measurement.page.read_text(encoding="utf-8"))
+    assert all(sentence in page for sentence in recommendation.split(". "))

@@ -14,7 +14,7 @@ def title(scene: Scene) -> str:
     """Name a workload and its load, as in "request/reply 128 B at 50,000 messages/s"."""
     if scene.load == "closed":
         return f"{with_concurrency(scene.title, scene)}, closed loop"
-    return f"{workload(scene)} at {scene.rate or 0:,.0f} messages/s"
+    return f"{workload(scene)} at {scene.rate or 0:,.0f} {scene.noun}/s"
 
 
 def concurrency(scene: Scene) -> str:

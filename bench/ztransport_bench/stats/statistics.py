@@ -244,9 +244,15 @@ class Scene:
     """The name of the program that `--command` starts; empty for any other server."""
     tls_owner: str = ""
     """The name of the server in "TLS in uvicorn"; empty if "the process" is clear enough."""
+    is_http: bool = False
     offloads: list[Comparison] = field(default_factory=list)
     """In closed loop, the CPU time of the process that clients reach: behind each proxy that
     terminates TLS, divided by that with its own TLS."""
+
+    @property
+    def noun(self) -> str:
+        """What the tables of this load call the things that were sent."""
+        return "requests" if self.program or self.is_http else "messages"
 
     @property
     def has_targets(self) -> bool:
@@ -548,6 +554,7 @@ def _summarise_scene(run: Run, windows: Sequence[Window], limits: Limits) -> Sce
         costs=[_with_additions(scene, costs) for costs in all_costs],
         program=scenario.program,
         tls_owner=scenario.tls_owner,
+        is_http=scenario.is_http,
         offloads=[] if rate or scenario.targets else list(_compare_offloads(rows)),
     )
 

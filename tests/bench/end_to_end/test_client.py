@@ -11,7 +11,7 @@ import pytest
 
 import ztransport_bench
 from tests.support.bench_budgets import ONE_RATE, summary_of, unbroken
-from tests.support.bench_results import result_of
+from tests.support.bench_results import in_full, result_of
 from ztransport_bench.host.cpu import Spent
 from ztransport_bench.host.errors import BenchError, ClientError, HandlerError
 from ztransport_bench.plan import targets, variants
@@ -238,9 +238,7 @@ def test_a_call_is_timed_until_it_returns_and_a_rejection_is_a_reply(loop, patte
     assert (row["failed"], row["rejected"] / row["offered"]) == (0, pytest.approx(0.5, abs=0.1))
     both_us = row["client_cpu_us_per_message"] + row["server_cpu_us_per_message"]
     assert both_us == pytest.approx(row["cpu_us_per_message"], rel=0.2)
-    assert "The load generator is your client" in " ".join(
-        str(ztransport_bench.answer(runs)).split()
-    )
+    assert "The load generator is your client" in in_full(runs._result)
     assert Path("closed-tls").exists()
 
 

@@ -271,7 +271,7 @@ def test_the_summary_gives_the_added_cpu_time_and_then_what_it_means():
     for part in (
         "Use TLS in the process on every hop,",
         "It adds 20 % ±1 to the CPU time.",
-        "The servers had 1 core, shared with their proxies.",
+        "Servers and proxies shared one core",
         "median p90",
     ):
         assert part in text
@@ -290,7 +290,7 @@ def test_the_summary_says_that_time_was_up_only_if_planned_blocks_are_missing():
 def test_the_summary_follows_the_placement_and_names_smt_and_throttling():
     text = " ".join(screen(cores=SHARED | {"gateway": 2, "server_proxy": 3}).split())
     assert "The servers had 2 cores; the proxy in front had its own core." in text
-    assert "That slows the proxies" not in text
+    assert "shared" not in text
     assert "SMT threads of one core" in " ".join(screen(machine={"smt_threads": [[0, 1]]}).split())
     assert "quota throttled 30 of" in " ".join(screen(reasons=["throttled: quota"]).split())
 

@@ -83,7 +83,9 @@ def test_the_guides_command_measures_a_custom_workload_and_writes_its_csv():
     more = ["--variant", "tls", "--label", "first try", "--csv", "out.csv"]
     done = ztransport("bench", "run", *words.split(), *more)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.startswith("first try: request/reply, 4 KiB on 16 connections\n")
+    title, subtitle, *_ = done.stdout.splitlines()
+    assert title == "first try: What ztransport's TLS (rustls) costs on this machine"
+    assert subtitle == "request/reply, 4 KiB on 16 connections. The server only echoes."
     assert re.search(r"\d in flight +median", done.stdout)
     assert "latency at 2,000/s" in done.stdout
     # On a busy machine, two blocks may give no figure, and then no provisional result.

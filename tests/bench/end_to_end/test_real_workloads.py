@@ -7,7 +7,7 @@ import pytest
 
 import ztransport_bench
 from tests.support.bench_budgets import DISTURBED, ONE_RATE, measured, summary_of, unbroken
-from tests.support.bench_results import result_of
+from tests.support.bench_results import in_full, result_of
 from ztransport_bench.host.errors import HandlerError
 from ztransport_bench.plan.planning import profile_of
 from ztransport_bench.plan.settings import Settings
@@ -158,14 +158,12 @@ def test_a_real_servers_background_work_pause_and_leak_are_recorded_and_drawn():
 def test_tables_chart_and_advice_show_the_same_p99_and_set_the_sustained_one_apart():
     stalls = [measured("tls", block, 1_000, [3] * 20) | DISTURBED for block in range(6)]
     summary = summary_of(ONE_RATE, *stalls, unbroken(1_000, 4))
-    found, advice = answer.of(result_of(summary)), budget.advice(result_of(summary), 1_000, 5)
+    page, advice = in_full(result_of(summary)), budget.advice(result_of(summary), 1_000, 5)
     assert "3.0 ms (3.0 to 3.0)" in details(result_of(summary))
     assert " 1.0 ms  3.0 ms  3.0 ms " in advice
     curve = plots.percentiles(main_sweep(summary)).axes[0].lines[1]
     assert curve.get_ydata()[-1] == pytest.approx(3_000, rel=0.01)
-    assert all(
-        "The sustained p99 was 4.0 ms" in text.replace("\n", " ") for text in (str(found), advice)
-    )
+    assert all("The sustained p99 was 4.0 ms" in text.replace("\n", " ") for text in (page, advice))
     assert export.rows(result_of(summary))[1]["p99_us"] == pytest.approx(3_000, rel=0.01)
 
 

@@ -32,7 +32,7 @@ def test_every_size_is_sent_to_the_same_servers(pattern):
     runs = measure(pattern=pattern, sizes=[4_096, 128], **SHORT)
     assert sent_bytes(runs) == {"custom-128": 256, "custom-4096": 8_192}
     assert {*runs["generation"]} == {0}
-    assert "128 B to 4 KiB" in answer(runs).title
+    assert "128 B to 4 KiB" in str(answer(runs)).splitlines()[1]
     assert (runs.run.path / "page.html").read_text().count("<svg") == 3
 
 
@@ -68,7 +68,7 @@ def test_a_run_resumes_only_with_the_same_files(monkeypatch):
     assert sent_bytes(runs) == {"custom-3": 4, "custom-15": 16}
     sustained = [one["workload"] for one in runs.run.windows if one.get("unbroken")]
     assert sustained == ["custom-3", "custom-15"]
-    assert "small.json (3 B) to large.json (15 B)" in answer(runs).title
+    assert "small.json (3 B) to large.json (15 B)" in str(answer(runs)).splitlines()[1]
     assert {row["payload_bytes"] for row in results(runs)} == {3, 15}
 
 

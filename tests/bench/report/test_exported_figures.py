@@ -34,7 +34,7 @@ IN_TABLE = {
     "p90_us": ("p90",),
     "p99_us": (P99,),
     "send_delay_p50_us": ("generator's delay, p50",),
-    "server_cpu_us_per_message": ("server CPU µs/message",),
+    "server_cpu_us_per_message": ("server CPU µs/message", "server CPU µs/request"),
     "server_process_us_per_message": ("broker", "uvicorn"),
     "client_cpu_us_per_message": ("generator",),
     "followers_us_per_message": ("followers' part",),

@@ -206,7 +206,7 @@ def test_the_page_has_the_terminals_answer(kind):
         answer.of(result_of(world.summary)),
         html.unescape(page.render(Result(world.run, world.summary))),
     )
-    assert all(paragraph in text for paragraph in found._advice)
+    assert found.recommendation in text
     assert all(
         f">{cell}<" in text for grid, _ in found.sections for row in grid.rows for cell in row
     )

@@ -98,7 +98,7 @@ def parts(scene: Scene) -> Grid:
             name = f"{title}: {over} vs {words.way(pair.base, scene.tls_owner)}"
             changes = [scene.between(pair.over, pair.base, metric) for metric in metrics]
             rows.append([name, *map(words.change, changes)])
-    titles = METRIC_TITLES | {st.THROUGHPUT: _rate_title(scene)}
+    titles = METRIC_TITLES | {st.THROUGHPUT: f"{scene.noun}/s"}
     return Grid(["part", *(titles.get(metric, metric) for metric in metrics)], rows)
 
 
@@ -117,11 +117,7 @@ def _tabulate(title: str, scene: Scene, variants: Sequence[str], columns: Sequen
 
 
 def _closed_loop_columns(scene: Scene) -> list[Column]:
-    return [(_rate_title(scene), _format_rate), _change_column(scene, st.THROUGHPUT), _LIMIT, BYTES]
-
-
-def _rate_title(scene: Scene) -> str:
-    return "requests/s" if scene.program else "messages/s"
+    return [(f"{scene.noun}/s", _format_rate), _change_column(scene, st.THROUGHPUT), _LIMIT, BYTES]
 
 
 def _open_loop_columns() -> list[Column]:
@@ -140,7 +136,10 @@ def _open_loop_columns() -> list[Column]:
 def _cpu_columns(scene: Scene) -> list[Column]:
     """Return the columns of the server's CPU time: in all, by role, and in cores."""
     columns: list[Column] = [
-        ("server CPU µs/message", lambda row: words.estimate(row.server_cpu_us)),
+        (
+            f"server CPU µs/{scene.noun.removesuffix('s')}",
+            lambda row: words.estimate(row.server_cpu_us),
+        ),
         _change_column(scene, st.SERVER_CPU),
     ]
     measured_roles = {role for row in scene.costs for role in row.role_cpu_us}
