@@ -30,8 +30,9 @@ def costs(result: Result, chart: str) -> list[str]:
         offloading.sentence(result),
     ]
     conditions = [results.place(summary), printed.caption, *printed.notes]
+    setting = " ".join(conditions).replace("--command", "`--command`")
     verdicts = answers.advice(summary, result.main, with_evidence=False)
-    return [verdicts, " ".join(remarks).strip(), chart, table, caption, " ".join(conditions)]
+    return [verdicts, " ".join(remarks).strip(), chart, table, caption, setting]
 
 
 def blocking_requests(record: Record) -> str:

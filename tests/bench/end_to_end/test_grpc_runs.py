@@ -134,7 +134,6 @@ def test_each_grpc_status_is_counted_by_code_as_a_failure_or_a_rejection():
     done = command("--servicer", "mine:statuses", "--method", METHOD, *words.split())
     assert done.returncode == 0, done.stderr
     assert re.search(r"Calls ended with.*NOT_FOUND\s[\d,]+\s\(\d", done.stdout, re.DOTALL)
-    # Each of the three loads has a line for its failures, and one for its rejections.
     assert len(done.stdout.splitlines()) <= 24
     for one in rows(ztransport_bench.load(ztransport_bench.latest())):
         assert set(one.statuses) == {status.name for status in Status}
