@@ -88,3 +88,17 @@ def test_a_proxy_at_the_limit_on_open_files_gives_no_figure_but_the_remedy(monke
         outcome = session.measure(Asked(variant, replace(work, window=400), None, 0.05, 0.0))
     assert outcome.measured is None
     assert "limit of 200 open files: raise it with ulimit -n 400" in outcome.mishaps[0]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif("nginx" in MISSING, reason=MISSING.get("nginx", ""))
+def test_enlarging_a_clusters_proxy_does_not_fail_the_variant_that_shares_its_broker():
+    single = variants.VARIANTS["proxy-tls:nginx"]
+    cluster = replace(single, is_cluster=True)
+    crowd = replace(workloads.workload("cluster-echo"), connections=270)
+    with Session([cluster, single], {"broker", "gateway"}) as session:
+        session.restart(0)
+        (small,) = session.stack(cluster).proxies
+        assert session.measure(Asked(cluster, crowd, None, 0.02, 0.0)).mishaps == ()
+        assert small.program.ended
+        assert session.measure(Asked(single, WORK, None, 0.02, 0.0)).mishaps == ()
