@@ -176,8 +176,9 @@ def test_a_command_that_does_not_listen_on_its_port_is_refused(command, message)
         tried(command)
 
 
-def test_a_trial_warns_of_a_changed_file_but_not_of_one_in_dir():
-    clean = tried(f"date > {{dir}}/dump.rdb; {WEB}")
+def test_a_trial_warns_of_a_changed_file_but_not_of_one_in_dir_or_of_its_own_output():
+    with Path("run.log").open("w"):
+        clean = tried(f"date > {{dir}}/dump.rdb; date >> run.log; {WEB}")
     assert command_server.state_warning(clean) is None
     assert "changed dump.rdb in" in command_server.state_warning(tried(f"date > dump.rdb; {WEB}"))
 
