@@ -6,10 +6,27 @@ from dataclasses import replace
 
 from ztransport_bench.report.tables import summary_tables, workload_tables
 from ztransport_bench.report.tables.summary_tables import IsReady, Table, always_ready
-from ztransport_bench.report.text import other_workloads
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Scene, Summary
-from ztransport_bench.stats.sweep import CLUSTER_DEEP, CLUSTER_ECHO, Sweep, sweep_of
+from ztransport_bench.stats.sweep import (
+    CLUSTER_DEEP,
+    CLUSTER_ECHO,
+    CLUSTER_JSON,
+    CLUSTER_LARGE,
+    CLUSTER_PUBLISH,
+    CLUSTER_REPLICATED,
+    Sweep,
+    sweep_of,
+)
+
+PHRASES = {
+    CLUSTER_DEEP: "with 1,024 in flight",
+    CLUSTER_JSON: "with a JSON handler",
+    CLUSTER_PUBLISH: "with publishing",
+    CLUSTER_REPLICATED: "with 3 brokers",
+    CLUSTER_LARGE: "with 64 KiB messages",
+}
+"""The other workloads of a default run that its advice speaks of."""
 
 
 def is_default_run(summary: Summary, sweep: Sweep) -> bool:
@@ -80,7 +97,7 @@ def without_hidden_rough_scenes(summary: Summary, sweep: Sweep) -> Summary:
         shown += tabulated_scenes(summary, sweep)
     scenes = []
     for scene in summary.scenes:
-        is_compared = scene.workload in other_workloads.PHRASES and scene.has_rough_cpu
+        is_compared = scene.workload in PHRASES and scene.has_rough_cpu
         if not scene.rough or is_compared or scene in shown:
             scenes.append(scene)
     return replace(summary, scenes=scenes)

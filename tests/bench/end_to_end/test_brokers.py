@@ -218,7 +218,7 @@ def test_a_run_names_the_brokers_that_work_off_a_backlog_and_records_the_followe
     text = " ".join(str(ztransport_bench.answer(runs)).split())
     # The leader gets the slow follower's replies, so it may be named too.
     assert re.search(r"(Broker|Brokers 0 and) 2 still worked 1 s after", text)
-    assert "All 3 brokers share a host" in text
+    assert "All 3 brokers share a host" in ztransport_bench.answer(runs).caption
     for row in ztransport_bench.results(runs):
         assert 0 < row["followers_us_per_message"] < row["server_process_us_per_message"]
 

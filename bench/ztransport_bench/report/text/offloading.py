@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from ztransport_bench.report import selection
 from ztransport_bench.report.format import words
-from ztransport_bench.report.text import other_workloads, size_tables
+from ztransport_bench.report.text import size_tables
 from ztransport_bench.result import Result
 from ztransport_bench.stats import terms
 from ztransport_bench.stats.statistics import Comparison
@@ -41,7 +41,7 @@ def _others(result: Result) -> Iterator[tuple[str, Sweep]]:
     for size, sweep in result.size_sweeps.items():
         yield f"at {size_tables.size_name(size)}", sweep
     if selection.is_default_run(result.summary, result.sweep):
-        for workload, phrase in other_workloads.PHRASES.items():
+        for workload, phrase in selection.PHRASES.items():
             yield phrase.removesuffix(" messages"), sweep_of(result.summary, workload)
 
 

@@ -6,28 +6,20 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from ztransport_bench.report.format import cells, words
+from ztransport_bench.report.selection import PHRASES
 from ztransport_bench.report.text import cpu_costs, recommendation_text
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats import terms
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import (
     CLUSTER_DEEP,
-    CLUSTER_JSON,
     CLUSTER_LARGE,
-    CLUSTER_PUBLISH,
     CLUSTER_REPLICATED,
     Sweep,
     paired,
 )
 from ztransport_bench.verdict.judged import Judged
 
-PHRASES = {
-    CLUSTER_DEEP: "with 1,024 in flight",
-    CLUSTER_JSON: "with a JSON handler",
-    CLUSTER_PUBLISH: "with publishing",
-    CLUSTER_REPLICATED: "with 3 brokers",
-    CLUSTER_LARGE: "with 64 KiB messages",
-}
 _ALWAYS_NAMED = (CLUSTER_REPLICATED, CLUSTER_LARGE)
 """The other workloads are named only if another variant wins in them."""
 
