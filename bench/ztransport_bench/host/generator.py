@@ -38,10 +38,9 @@ operations have ended, and then ``{"event": "result", …}`` with these keys:
   directions.
 - ``errors`` by exception name, ``statuses`` other than success by name, such as ``NOT_FOUND`` or
   ``HTTP 404``, and ``first_error`` with its name and text. Without errors, that is HTTP's first
-  rejection.
-  Further error names are ``WrongReply``, ``Unsent`` (still held back two seconds
-  after the end) and ``Unanswered`` (pending seven seconds after the last send; the request timeout
-  is five). Without ``redials``, the warm-up's errors count too, except overload and statuses.
+  rejection. Further error names are ``WrongReply``, ``Unsent`` (still held back two seconds after
+  the end) and ``Unanswered`` (pending seven seconds after the last send; the request timeout is
+  five). Without ``redials``, the warm-up's errors count too, except overload and statuses.
 - ``seconds`` from begin to end, ``in_flight_capped``, ``in_flight_mean`` (by Little's law), and the
   ``negotiated`` TLS parameters.
 - ``histograms`` of nanoseconds, in base64 for `histograms.Histogram`: ``response`` from the

@@ -19,82 +19,59 @@ fn error(wire: &str) -> String {
     read(wire, wire.len()).unwrap_err()
 }
 
+/// Checks that `wire` is complete with its last byte and no earlier, however it is split.
+fn assert_whole(wire: &str, status: u16, body_bytes: u64, progress: Progress) {
+    for step in 1..=wire.len() {
+        let reply = read(wire, step).unwrap();
+        let found = (reply.status, reply.body_bytes, reply.progress());
+        assert_eq!(found, (status, body_bytes, progress), "{wire:?} by {step}");
+        let mut cut = read(&wire[..step - 1], wire.len()).unwrap();
+        cut.handle_close();
+        assert_eq!(cut.progress(), Progress::Partial, "{wire:?} cut at {step}");
+    }
+}
+
 #[test]
-fn a_reply_ends_with_its_last_byte_however_it_is_split() {
-    let interim = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Hints\r\nLink: </a>\r\n\r\n";
-    let old = "HTTP/1.0 200 OK\r\nContent-Length: 1\r\n";
-    for (wire, status, body_bytes, progress) in [
-        (
-            format!("{OK}Content-Length: 5\r\n\r\nhello"),
-            200,
-            5,
-            REUSABLE,
-        ),
-        (format!("{OK}content-length: 0\r\n\r\n"), 200, 0, REUSABLE),
-        (
-            format!("{OK}Content-Length: 2, 2\r\n\r\nhi"),
-            200,
-            2,
-            REUSABLE,
-        ),
+fn a_body_ends_after_its_length_or_its_last_chunk() {
+    let both = "Content-Length: 9\r\nTransfer-Encoding: gzip, Chunked";
+    for (wire, body_bytes) in [
+        (format!("{OK}Content-Length: 5\r\n\r\nhello"), 5),
+        (format!("{OK}content-length: 0\r\n\r\n"), 0),
+        (format!("{OK}Content-Length: 2, 2\r\n\r\nhi"), 2),
         (
             format!("{CHUNKED}2\r\nhi\r\nA;x=y\r\n0123456789\r\n0\r\n\r\n"),
-            200,
             12,
-            REUSABLE,
         ),
-        (
-            format!("{CHUNKED}1\r\na\r\n0\r\nDigest: x\r\n\r\n"),
-            200,
-            1,
-            REUSABLE,
-        ),
-        (
-            format!("{OK}Content-Length: 9\r\nTransfer-Encoding: gzip, Chunked\r\n\r\n0\r\n\r\n"),
-            200,
-            0,
-            REUSABLE,
-        ),
-        (
-            format!("{interim}{OK}Content-Length: 1\r\n\r\na"),
-            200,
-            1,
-            REUSABLE,
-        ),
-        (
-            "HTTP/1.1 204 No Content\r\n\r\n".to_owned(),
-            204,
-            0,
-            REUSABLE,
-        ),
-        (
-            "HTTP/1.1 304\r\nContent-Length: 9\r\n\r\n".to_owned(),
-            304,
-            0,
-            REUSABLE,
-        ),
-        (
-            format!("{OK}Connection: TE, Close\r\nContent-Length: 0\r\n\r\n"),
-            200,
-            0,
-            LAST,
-        ),
-        (format!("{old}\r\na"), 200, 1, LAST),
-        (
-            format!("{old}Connection: keep-alive\r\n\r\na"),
-            200,
-            1,
-            REUSABLE,
-        ),
+        (format!("{CHUNKED}1\r\na\r\n0\r\nDigest: x\r\n\r\n"), 1),
+        (format!("{OK}{both}\r\n\r\n0\r\n\r\n"), 0),
     ] {
-        for step in 1..=wire.len() {
-            let reply = read(&wire, step).unwrap();
-            let found = (reply.status, reply.body_bytes, reply.progress());
-            assert_eq!(found, (status, body_bytes, progress), "{wire:?} by {step}");
-            let mut cut = read(&wire[..step - 1], wire.len()).unwrap();
-            cut.handle_close();
-            assert_eq!(cut.progress(), Progress::Partial, "{wire:?} cut at {step}");
-        }
+        assert_whole(&wire, 200, body_bytes, REUSABLE);
+    }
+}
+
+#[test]
+fn the_statuses_1xx_204_and_304_have_no_body() {
+    let interim = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Hints\r\nLink: </a>\r\n\r\n";
+    let wire = format!("{interim}{OK}Content-Length: 1\r\n\r\na");
+    assert_whole(&wire, 200, 1, REUSABLE);
+    assert_whole("HTTP/1.1 204 No Content\r\n\r\n", 204, 0, REUSABLE);
+    assert_whole(
+        "HTTP/1.1 304\r\nContent-Length: 9\r\n\r\n",
+        304,
+        0,
+        REUSABLE,
+    );
+}
+
+#[test]
+fn the_version_and_the_header_connection_decide_about_keep_alive() {
+    for (start, progress) in [
+        ("HTTP/1.1 200 OK\r\nConnection: TE, Close", LAST),
+        ("HTTP/1.0 200 OK", LAST),
+        ("HTTP/1.0 200 OK\r\nConnection: keep-alive", REUSABLE),
+    ] {
+        let wire = format!("{start}\r\nContent-Length: 1\r\n\r\na");
+        assert_whole(&wire, 200, 1, progress);
     }
 }
 
