@@ -12,6 +12,7 @@ import pytest
 import ztransport_bench
 from tests.support.bench_budgets import ONE_RATE, summary_of, unbroken
 from tests.support.bench_results import in_full, result_of
+from ztransport_bench import proxies
 from ztransport_bench.host.cpu import Spent
 from ztransport_bench.host.errors import BenchError, ClientError, HandlerError
 from ztransport_bench.plan import targets, variants
@@ -26,6 +27,7 @@ from ztransport_bench.testbed import client_trial
 from ztransport_bench.testbed.deployment import Deployment
 from ztransport_bench.testbed.hosts import Hosts
 from ztransport_bench.testbed.load_generator import Asked, Measured
+from ztransport_bench.testbed.session import Session
 
 SHORT = {"blocks": 1, "seconds": 0.4, "in_flight": 4, "rate": 200}
 CODE = """
@@ -548,3 +550,18 @@ async def client(node, connect):
     rows = ztransport_bench.results(runs)
     assert all(row["server_cpu_us_per_message"] and not row["failed"] for row in rows)
     assert runs.run.manifest["tls"]["hops"].keys() == {"tls"}
+
+
+def test_a_client_with_more_connections_than_a_proxys_first_size_is_verified():
+    if reason := proxies.found()[1].get("nginx"):
+        pytest.skip(reason)
+    Path("crowd.py").write_text("""
+async def client(node, connect):
+    peers = [await connect() for _ in range(400)]
+    return lambda number: peers[number % 400].request("echo", b"")
+""")
+    work = profile_of(Settings(client="crowd:client", loop="trio")).custom
+    nginx = variants.VARIANTS["proxy-tls:nginx"]
+    with Session([nginx], {"broker"}, work=work) as session:
+        session.begin(0)
+    assert (session.skipped, [*session.hops]) == ({}, [nginx.key])
