@@ -89,7 +89,7 @@ def test_the_notebook_answers_for_the_published_default_run_without_edits(publis
     expected = advice_for(result_of(summary), main_sweep(summary).stated.rate, 10)
     assert "".join(one["text"] for one in advice.outputs) == f"{tables_of(expected)}\n"
     shown = str([cell.get("outputs") for cell in notebook.cells])
-    assert shown.lower().count("use tls in the process") == 1
+    assert shown.count("If every hop must be encrypted") == 1
     assert "<th>proxy-tls:nginx</th>" in shown
     assert "This is the project's record" in shown.replace("\\'", "'")
     assert "on this machine" not in shown

@@ -279,7 +279,8 @@ def test_a_label_and_a_title_are_escaped_and_never_parsed_as_markup(run):
     summary = statistics.summarise(named)
     found = Reader(page.render(Result(named, summary)))
     assert "script" not in found.tags
-    assert f"{odd}: {odd}" in found.text
+    assert f"{odd}: What ztransport's TLS (rustls) costs on this machine" in found.text
+    assert f"{odd}. The server only echoes." in found.text
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium on PATH")
