@@ -238,7 +238,10 @@ def test_one_disturbed_window_makes_the_summary_rough_only_if_a_figure_uses_it(w
     first.update(valid=False, reasons=["generator-bound: send delay p99 2.4 ms > 2 ms"])
     summary = statistics.summarise(run)
     text = str(answer.of(result_of(summary)))
-    assert ("busy" in text, "rough" in text.lower()) == (work == "cluster-echo", is_used)
+    assert ("busy" in text, bool(re.search(r"\b[Rr]ough\b", text))) == (
+        work == "cluster-echo",
+        is_used,
+    )
     assert "rough: with disturbed windows" in verbose.details(result_of(summary))
 
 

@@ -322,7 +322,7 @@ def test_late_sends_do_not_make_a_cpu_time_rough_but_other_work_does(reason, is_
     run = brief_run()
     first = next(one for one in run.windows if (one["workload"], one["rate_asked"]) == LARGE)
     first.update(valid=False, reasons=[f"{reason}: much"])
-    assert ("rough" in text_of(run).lower()) == is_rough
+    assert bool(re.search(r"\b[Rr]ough\b", text_of(run))) == is_rough
 
 
 @pytest.mark.parametrize("cell", ["+8 ±3", "-26 to +4 %", "-12,000 to +340,000"])
