@@ -96,7 +96,7 @@ def test_external_servers_get_only_the_requested_rate_and_no_auth_token_is_recor
     )
     assert done.returncode == 0, done.stderr
     assert re.search(r"latency at 100/s\n +median.*\ndirect +\d.*\ntls +\d", done.stdout)
-    assert "Use direct (p50 " in done.stdout
+    assert "Use tls (p50 " in done.stdout
     runs = ztransport_bench.load("run")
     assert set(zip(runs["load"], runs["rate_asked"], strict=True)) == {("open", 100)}
     assert len(server.calls) <= 2 * 3 + 1.5 * 100 * 0.55 * runs.rows
