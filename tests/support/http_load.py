@@ -63,6 +63,7 @@ class Server(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), None)
         self.port = self.server_address[1]
         self.requests = []
+        self.accepted = 0
         self._script, self._context, self._is_serial = script, context, is_serial
 
     @property
@@ -71,6 +72,7 @@ class Server(socketserver.ThreadingTCPServer):
         return len({client for client, _, _ in self.requests})
 
     def process_request(self, request, address):
+        self.accepted += 1
         if self._is_serial:
             self.process_request_thread(request, address)
         else:

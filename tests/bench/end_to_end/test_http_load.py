@@ -170,6 +170,17 @@ def test_a_server_that_serves_one_connection_at_a_time_gets_no_idle_ones(securit
     assert [counts(result) for result in results] == [(results[0]["sent"], {})] * 2
 
 
+@pytest.mark.parametrize(("reply", "accepted"), [(OK, 8), (CLOSING, 3)])
+def test_a_warm_up_opens_the_other_connections_only_if_the_first_stays_open(reply, accepted):
+    with serving(replying(reply, closes=reply == CLOSING)) as server:
+        # The warm-up is too short for any request but the first.
+        load = {"mode": "open", "rate": 1_000, "arrivals": "constant"}
+        result = measure(server.port, connections=8, load=load, warm_up_s=1e-4, seconds=0.002)
+        assert counts(result) == (2, {})
+        measure(server.port, connections=1, calls_max=1)  # The server accepts it after all others.
+    assert server.accepted == accepted + 1
+
+
 def test_one_closing_reply_does_not_end_keep_alive():
     numbers = count()
 
