@@ -80,7 +80,7 @@ class Site(AsyncExitStack):
     def _proxy(self, route):
         behind = [self.server.address]
         if route == "gateway":
-            Broker(self.server, Topics(), None)
+            Broker(self.server, Topics(None))
             return open_gateway(LOOPBACK, brokers=behind, **self.settings())
         from ztransport.edge import Access, Rule, open_upstream_edge
 

@@ -11,8 +11,6 @@ from ztransport.broker import OFFSET, Broker, open_broker
 from ztransport.gateway import Gateway, open_gateway
 from ztransport.pubsub import Subscriber
 from ztransport.topics import Topics
-from ztransport.topics._backpressure import HoldTime
-from ztransport.topics._topics import table_of
 
 CLUSTER = "tests"
 LOOPBACK = "127.0.0.1:0"
@@ -22,16 +20,11 @@ LOOPBACK = "127.0.0.1:0"
 async def broker(
     topics: Topics | None = None, address: str = LOOPBACK, **settings: Any
 ) -> AsyncIterator[Broker]:
-    """Open a plaintext broker, whose exit waits for no absent subscriber.
-
-    `settings` go to `open_broker`.
-    """
+    """Open a plaintext broker, by default in memory; `settings` go to `open_broker`."""
+    topics = Topics(None) if topics is None else topics
     chosen: dict[str, Any] = {"cluster": CLUSTER, "node_id": "broker", "tls": None, **settings}
     async with open_broker(address, topics=topics, **chosen) as opened:
-        try:
-            yield opened
-        finally:
-            table_of(opened.topics).set_hold(HoldTime())
+        yield opened
 
 
 @asynccontextmanager

@@ -50,7 +50,7 @@ class Site:
 
     @asynccontextmanager
     async def _broker(self):
-        self.queues.append(topics := Topics())
+        self.queues.append(topics := Topics(None))
         async with roles.broker(topics, protocols=("zt/1", "grpc"), **_SETTINGS) as broker:
             broker.node.handle(ECHO, lambda message: message.payload)
             yield broker
