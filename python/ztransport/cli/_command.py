@@ -22,7 +22,7 @@ from ztransport.cli._values import FLAG
 from ztransport.cli._workers import WORKERS, fork_workers
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
     from ztransport._zeebe_settings import Role
     from ztransport.cli._settings import Setting
@@ -56,16 +56,18 @@ def run_with_settings(
     zeebe_role: Role | None = None,
     *,
     common: Collection[str],
+    removed: Mapping[str, str] | None = None,
 ) -> None:
     """Run ``body(settings, ...)`` as a command, with one option for each entry of ``table``.
 
     The other parameters of ``body`` are the positional arguments, and its docstring is the help.
-    ``--help`` describes the settings named in ``common``, and ``--help-all`` all of them.
+    ``--help`` describes the settings named in ``common``, and ``--help-all`` all of them. ``removed``
+    is as in `Settings`.
     """
     _, *positional = inspect.signature(body, eval_str=True).parameters.values()
 
     def command(**options: Any) -> None:
-        settings = Settings(table, options, in_order(table, given))
+        settings = Settings(table, options, in_order(table, given), removed)
         if "log_level" in settings.given:
             for logger in ("ztransport", "ztransport.edge"):
                 logging.getLogger(logger).setLevel(settings["log_level"].upper())

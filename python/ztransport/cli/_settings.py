@@ -44,7 +44,7 @@ _SECURITY_SWITCH: Final = re.compile(r"((enable|require|use)_)?(m?tls|ssl|securi
 
 _NOT_SECURITY: Final = re.compile(
     r"cluster|node_id|log_level|listen|advertise|metrics|workers|brokers?|partitions|end_with_stdin"
-    r"|subscribers?|.*_(max|ms|count|bytes|timeout|grace|hold)"
+    r"|subscribers?|retention|.*_(max|ms|count|bytes|timeout|grace|hold)"
 )
 """Settings that do not affect security. Any other is logged when it is overridden."""
 
@@ -148,14 +148,20 @@ class Worker(NamedTuple):
 
 
 class Settings:
-    """A command's resolved settings. Options override variables, which override files."""
+    """A command's resolved settings. Options override variables, which override files.
+
+    ``removed`` has the keys that only the files of earlier releases may still have, each with the
+    reason why it is ignored.
+    """
 
     def __init__(
         self,
         table: Sequence[Setting],
         options: Mapping[str, Any],
         order: Sequence[tuple[str, object]] = (),
+        removed: Mapping[str, str] | None = None,
     ) -> None:
+        self._removed = removed or {}
         self.table = {setting.name: setting for setting in table}
         self._by_key = {setting.field: setting for setting in table if setting.field} | self.table
         self.order = order
@@ -251,7 +257,11 @@ class Settings:
         found: dict[str, Any] = {}
         document = read_toml(file, "it should hold settings in TOML", parse_float=toml_float)
         for key, value in _keys_of(document):
-            setting = self._by_key.get(key.replace("-", "_"))
+            name = key.replace("-", "_")
+            if reason := self._removed.get(name):
+                _logger.warning("%s: %s is ignored, because %s: remove it", file, key, reason)
+                continue
+            setting = self._by_key.get(name)
             if setting is None or setting.name == "config":
                 hint = self._hint(key, value)
                 raise ConfigurationError(f"{file}: there is no setting {key!r}: {hint}")
