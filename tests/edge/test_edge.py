@@ -21,6 +21,7 @@ from ztransport.edge import Call, Caller, Proceed, zeebe
 from ztransport.edge._brokers import jobs as jobs_of_edge
 from ztransport.grpc import Status
 from ztransport.testing import crash
+from ztransport.topics import Topics
 
 Code = grpc.StatusCode
 
@@ -294,14 +295,14 @@ async def test_a_call_is_unavailable_if_its_broker_is_down_and_aborted_if_it_die
 async def test_polls_wait_for_a_broker_that_starts_later() -> None:
     """The edge needs no task per waiting poll, and requests the jobs once the broker is up."""
     settings: dict[str, Any] = {"cluster": roles.CLUSTER, "node_id": "broker", "tls": None}
-    async with open_broker(f"{own_loopback()}:0", **settings) as first:
+    async with open_broker(f"{own_loopback()}:0", topics=Topics(None), **settings) as first:
         address = first.node.address or ""
     async with edge(address) as (opened, client):
         polls = [client.polling(20_000, job_type=f"{number}") for number in range(300)]
         while len(opened._jobs._queues) < len(polls):
             await trio.testing.wait_all_tasks_blocked()
         assert len(opened._jobs._tasks.child_tasks) <= 1
-        async with open_broker(address, **settings) as broker:
+        async with open_broker(address, topics=Topics(None), **settings) as broker:
             jobs = JobBroker(broker.node)
             for number in range(len(polls)):
                 job = zeebe.ActivatedJob(key=(1 << 51) + number, type=f"{number}", retries=3)

@@ -20,6 +20,7 @@ from tests.support.tls import LOOPBACK, config
 from ztransport.broker import open_broker
 from ztransport.certs import create_authority
 from ztransport.gateway import open_gateway
+from ztransport.topics import Topics
 
 BOUND_IDS = {"node_identities": {"*": "{node_id}.example"}}
 REQUIRED = {"client_auth": "required"}
@@ -191,7 +192,7 @@ async def test_a_listener_with_a_revocation_list_must_check_somebody(with_list, 
 
 async def test_a_gateways_revocation_list_is_known_to_check_its_brokers(authority, with_list):
     own = {"cluster": CLUSTER, "node_id": "b", "tls": config(authority.issue(LOOPBACK))}
-    async with open_broker("127.0.0.1:0", **own) as broker:
+    async with open_broker("127.0.0.1:0", topics=Topics(None), **own) as broker:
         settings = {"cluster": CLUSTER, "node_id": "g", "tls": with_list}
         async with open_gateway(
             "127.0.0.1:0", brokers=[broker.node.address], **settings

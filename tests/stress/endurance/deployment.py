@@ -136,11 +136,12 @@ class Deployment(ExitStack):
 
     def _server_command(self, name):
         role = name.partition("-")[0]
+        storage = [f"--data-dir={self.folder}/{name}.ztransport"]
         subscribers = [f"--subscriber=orders={one}" for one in SERVICES]
         brokers = [f"--broker={self._plan[one]}" for one in SERVERS[:2]]
         return [
             role,
-            *(subscribers if role == "broker" else brokers),
+            *(storage + subscribers if role == "broker" else brokers),
             f"--listen={self._plan[name]}",
             "--cluster=soak",
             f"--node-id={name}",

@@ -17,6 +17,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.broker import open_broker
+from ztransport.topics import Topics
 
 __all__ = ["VARIABLE", "Burner", "main"]
 
@@ -59,6 +60,7 @@ async def _serve(arguments: argparse.Namespace) -> None:
             cluster=arguments.cluster,
             node_id=arguments.node_id,
             tls=serving.tls_of(arguments),
+            topics=Topics(None),
         ) as broker,
     ):
         broker.node.handle("echo", burner)
