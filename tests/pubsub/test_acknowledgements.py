@@ -2,6 +2,7 @@
 
 import pickle
 import random
+from contextlib import suppress
 
 import pytest
 import trio
@@ -12,6 +13,7 @@ from tests.support import roles
 from tests.support.waiting import HANG_SECONDS, until
 from ztransport.pubsub import publish, subscribe
 from ztransport.pubsub._cursor import Cursor
+from ztransport.testing import crash
 from ztransport.topics import Topics
 from ztransport.topics._partition import queue_of
 
@@ -61,7 +63,7 @@ def test_the_committed_offset_is_always_the_first_unacknowledged_one(seed):
             cursor.skip_to(offset)
             done.update(range(offset))
         else:
-            cursor.acknowledge(offset)
+            cursor.acknowledge(offset, 0)
             done.add(offset)
         assert cursor.committed == min(set(range(10, 41)) - done)
         assert all(early > cursor.committed for early in cursor.early)
@@ -73,8 +75,9 @@ async def test_reading_past_an_unacknowledged_message_shows_both_ways_out(partit
     async with roles.served(topics := filled(partitions)) as (_, peer):
         async with subscribe(peer, "jobs") as jobs:
             await anext(jobs.batches(2) if is_batch else jobs)
+            call = r"acknowledge\(\*batch\)" if is_batch else r"acknowledge\(\)"
             for reading in (jobs, jobs.batches()):
-                with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\).*hold=True"):
+                with pytest.raises(zt.ConfigurationError, match=rf"{call}.*hold=True"):
                     await anext(reading)
         assert await next_run(peer, topics) == [*range(6)]
 
@@ -84,21 +87,55 @@ async def test_a_batch_is_acknowledged_as_a_whole_and_only_on_request(partitions
     async with roles.served(topics := filled(partitions, 12)) as (_, peer):
         async with subscribe(peer, "jobs") as jobs:
             stored = await anext(batches := jobs.batches(4))
-            jobs.acknowledge()
+            jobs.acknowledge(*stored)
             assert 1 <= len(await anext(batches)) <= 4
         numbers = [int(job.payload) for job in stored]
         assert sorted(numbers + await next_run(peer, topics)) == [*range(12)]
 
 
-async def test_only_a_subscriber_that_holds_may_name_the_messages_of_a_batch():
+@pytest.mark.parametrize("hold", [False, True])
+async def test_a_batch_is_acknowledged_only_as_far_as_it_is_named(hold):
     async with roles.served(topics := filled()) as (_, peer):
-        async with subscribe(peer, "jobs") as jobs:
+        async with subscribe(peer, "jobs", hold=hold) as jobs:
             batch = await anext(jobs.batches())
-            with pytest.raises(zt.ConfigurationError, match=r"as a whole.*hold=True"):
-                jobs.acknowledge(*batch)
+            jobs.acknowledge(*batch[:2])
+            with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\*batch\)"):
+                jobs.acknowledge()
+            jobs.acknowledge(batch[3])
+        assert await next_run(peer, topics) == [2, 3, 4, 5]
+
+
+async def test_the_next_batch_comes_once_each_message_of_the_last_is_acknowledged():
+    async with roles.served(filled()) as (_, peer), subscribe(peer, "jobs") as jobs:
+        first, second = batch = await anext(batches := jobs.batches(2))
+        batch.remove(first)
+        jobs.acknowledge(*batch)
+        with pytest.raises(zt.ConfigurationError, match=r"\(1 of 2 left\)"):
+            await anext(batches)
+        jobs.acknowledge(first)
+        assert [job.offset for job in await anext(batches)] == [2, 3]
+        jobs.acknowledge(first, second)
+        with pytest.raises(zt.ConfigurationError, match=r"\(2 of 2 left\)"):
+            await anext(batches)
+
+
+@any_partitions
+async def test_a_copy_is_compared_with_one_message_only(partitions):
+    class Counting(bytes):
+        __hash__ = bytes.__hash__
+
+        def __eq__(self, other):
+            compared.append(other)
+            return super().__eq__(other)
+
+    compared = []
+    async with roles.served(topics := filled(partitions, 200)) as (_, peer):
         async with subscribe(peer, "jobs", hold=True) as jobs:
-            jobs.acknowledge(*await anext(jobs.batches(1)))
-        assert await next_run(peer, topics) == [1, 2, 3, 4, 5]
+            for _ in range(2):
+                for job in reversed([await anext(jobs) for _ in range(100)]):
+                    copy = pickle.loads(pickle.dumps(job))
+                    jobs.acknowledge(copy._replace(payload=Counting(job.payload)))
+        assert (len(compared), await next_run(peer, topics)) == (200, [])
 
 
 async def test_a_subscriber_that_does_not_hold_may_name_its_messages():
@@ -135,13 +172,75 @@ async def test_a_held_message_comes_again_whatever_is_acknowledged_after_it(
     assert f"offset {1 // partitions} of 'jobs' is not acknowledged" in caplog.text
 
 
-async def test_a_forgotten_message_is_logged_when_its_subscriber_is_cut_off(caplog):
-    async with roles.served(filled()) as (broker, peer), subscribe(peer, "jobs", hold=True) as jobs:
-        _, second, third = [await anext(jobs) for _ in range(3)]
-        jobs.acknowledge(second)
-        await cut_streams(broker, peer)
-        jobs.acknowledge(third)
-        await until(lambda: "offset 0 of 'jobs' holds up the publishers" in caplog.text)
+async def test_a_forgotten_message_is_logged_once_a_thousand_are_acknowledged_after_it(caplog):
+    async with (
+        roles.served(filled(count=1_002)) as (_, peer),
+        subscribe(peer, "jobs", hold=True) as jobs,
+    ):
+        await anext(jobs)
+        for count, lines in ((999, 0), (1, 1), (1, 1)):
+            jobs.acknowledge(*[await anext(jobs) for _ in range(count)])
+            assert caplog.text.count("offset 0 of 'jobs' holds up partition 0") == lines
+
+
+@pytest.mark.parametrize("size", [100_000, 4_000_000])
+async def test_a_forgotten_message_is_logged_when_large_ones_close_the_window(
+    size, caplog, monkeypatch
+):
+    async def work():
+        async for job in jobs:
+            jobs.acknowledge(job)
+
+    monkeypatch.setattr("ztransport.pubsub._forgotten._CHECK_SECONDS", 0.005)
+    queue(topics := filled(count=0)).append([bytes(size)] * (12_000_000 // size))
+    async with (
+        roles.served(topics) as (_, peer),
+        trio.open_nursery() as nursery,
+        subscribe(peer, "jobs", hold=True) as jobs,
+    ):
+        await anext(jobs)
+        nursery.start_soon(work)
+        await until(lambda: "offset 0 of 'jobs' holds up" in caplog.text)
+
+
+@any_partitions
+@pytest.mark.parametrize("ending", ["return", "error", "cancellation"])
+@pytest.mark.parametrize("is_cut_first", [False, True])
+async def test_the_end_of_a_block_sends_the_acknowledgement_of_a_stream_that_has_ended(
+    partitions, ending, is_cut_first, caplog
+):
+    async with roles.served(topics := filled(partitions)) as (broker, peer):
+        with suppress(LookupError), trio.CancelScope() as scope:
+            async with subscribe(peer, "jobs") as jobs:
+                done = int((await anext(jobs)).payload)
+                if is_cut_first:
+                    await cut_streams(broker, peer)
+                jobs.acknowledge()
+                if not is_cut_first:
+                    await cut_streams(broker, peer)
+                if ending == "error":
+                    raise LookupError
+                if ending == "cancellation":
+                    scope.cancel()
+                    await trio.sleep_forever()
+        assert sorted([done, *await next_run(peer, topics)]) == [*range(6)]
+    assert "have not reached" not in caplog.text
+
+
+@pytest.mark.parametrize("is_unsent", [False, True])
+async def test_the_end_of_a_block_waits_for_a_lost_broker_only_with_an_unsent_acknowledgement(
+    is_unsent, caplog, monkeypatch
+):
+    monkeypatch.setattr("ztransport.pubsub._merge._LEAVING_SECONDS", 0.02 if is_unsent else 3_600)
+    async with roles.served(filled()) as (broker, peer), subscribe(peer, "jobs") as jobs:
+        await roles.take(jobs, 1)
+        jobs.acknowledge()
+        await anext(jobs)
+        crash(broker.node)
+        await until(lambda: not peer.is_up)
+        if is_unsent:
+            jobs.acknowledge()
+    assert ("have not reached the broker, so up to 2 messages" in caplog.text) == is_unsent
 
 
 async def test_acknowledge_takes_copies_but_no_list_and_no_message_of_another_topic():
@@ -261,3 +360,34 @@ async def test_a_drain_lets_a_subscriber_make_calls_until_its_block_ends(partiti
             await nursery.start(work)
             assert await node.drain(HANG_SECONDS)
         await until(lambda: sum(len(queue(topics, number)) for number in range(partitions)) == 5)
+
+
+@pytest.mark.parametrize("is_acknowledged", [True, False])
+async def test_a_drain_delivers_nothing_more_and_ends_the_loop_after_the_held_messages(
+    is_acknowledged,
+):
+    async def read():
+        got.extend([job async for job in jobs])
+
+    async def acknowledge_late():
+        await until(lambda: node._is_draining)
+        nursery.start_soon(read)
+        await trio.testing.wait_all_tasks_blocked()
+        assert not jobs._merge.is_closed
+        if is_acknowledged:
+            jobs.acknowledge(held)
+        else:
+            crash(node)
+
+    got = []
+    async with roles.broker(topics := filled()) as broker:
+        async with (
+            roles.client(broker.node.address) as peer,
+            subscribe(peer, "jobs", hold=True) as jobs,
+            trio.open_nursery() as nursery,
+        ):
+            node, held = peer._dialler(), await anext(jobs)
+            nursery.start_soon(acknowledge_late)
+            assert await node.drain(HANG_SECONDS) or not is_acknowledged
+        async with roles.client(broker.node.address) as peer:
+            assert (got, await next_run(peer, topics)) == ([], [*range(is_acknowledged, 6)])

@@ -91,9 +91,10 @@ def test_reading_ahead_acknowledges_nothing(node, peer, is_group, caplog):
     with subscribe(server, "jobs", name="worker") as jobs:
         batch = next(jobs.batches(5))
         got += [int(job.payload) for job in batch]
-        with pytest.raises(zt.ConfigurationError, match="as a whole"):
-            jobs.acknowledge(*batch)
-        jobs.acknowledge()
+        with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\*batch\)"):
+            jobs.acknowledge()
+        jobs.acknowledge(batch[0])
+        jobs.acknowledge(*batch)
         next(jobs)
         with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\).*hold=True"):
             next(jobs)
@@ -156,7 +157,7 @@ def test_a_read_that_is_interrupted_anywhere_consumes_nothing(peer, is_batch):
             with suppress(Interrupted):
                 batch = interrupted(read, lambda _, due=step, places=places: next(places) == due)
                 got += [int(job.payload) for job in batch]
-                jobs.acknowledge()
+                jobs.acknowledge(*batch)
             if len(got) >= 120:
                 break
     assert sorted(got) == [*range(120)]
@@ -206,8 +207,7 @@ def test_only_the_first_publish_and_retries_need_the_background_loop(node, is_di
             waiting = pool.submit(publish, peer, "jobs", b"3", timeout=HANG_SECONDS)
             block_until(lambda: len(visits) == 2)
             with subscribe(peer, "jobs") as jobs:
-                next(jobs.batches())
-                jobs.acknowledge()
+                jobs.acknowledge(*next(jobs.batches()))
             assert waiting.result(HANG_SECONDS) == 3
         assert visits[1] < HANG_SECONDS
 
@@ -263,6 +263,76 @@ def test_a_subscriber_that_has_kept_up_can_time_out_fall_behind_and_end(peer):
         block_until(lambda: jobs._ahead._wanted)
         jobs.unsubscribe()
         assert reading.result(HANG_SECONDS) == []
+
+
+@pytest.mark.parametrize("durable", [True, False])
+@pytest.mark.parametrize("is_working", [False, True])
+def test_a_drain_ends_a_threads_loop_once_its_work_is_done(node, peer, durable, is_working):
+    def work():
+        with subscribe(peer, "jobs", durable=durable) as jobs:
+            publish(peer, "jobs", b"")
+            for _ in jobs:
+                has_begun.set()
+                jobs.acknowledge()
+                if is_working:
+                    block_until(lambda: jobs._ahead._merge._is_stopped)
+                    publish(peer, "results", b"")
+
+    has_begun = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        worker = pool.submit(work)
+        assert has_begun.wait(HANG_SECONDS)
+        assert node.drain(HANG_SECONDS / 2)
+        assert worker.result(HANG_SECONDS) is None
+
+
+def test_a_drain_does_not_wait_for_the_thread_that_calls_it(node, peer):
+    fill(peer, 9)
+    with subscribe(peer, "jobs") as jobs:
+        take(jobs, 1)
+        assert node.drain(HANG_SECONDS / 2)
+        assert list(jobs) == []
+
+
+@pytest.mark.slow
+def test_an_exit_that_is_interrupted_anywhere_frees_the_name(peer):
+    for step in range(40):
+        (block := subscribe(peer, "jobs")).__enter__()
+        places = itertools.count()
+        with suppress(Interrupted), zt.timeout(HANG_SECONDS):
+            leave = partial(block.__exit__, None, None, None)
+            interrupted(leave, lambda _, due=step, places=places: next(places) == due)
+    with subscribe(peer, "jobs") as jobs:
+        fill(peer, 1)
+        assert take(jobs, 1) == [0]
+
+
+FORKING = """
+import os, sys, threading
+import ztransport.sync as zt
+from ztransport.pubsub.sync import subscribe
+
+node = zt.open_node(None, cluster=sys.argv[2], node_id="shop", tls=None)
+with subscribe(node.connect(sys.argv[1]), "jobs") as jobs:
+    threading.Thread(target=list, args=[jobs]).start()
+    while not jobs._ahead._merge.turns.is_taken:
+        pass
+    if not os.fork():
+        for call in (jobs.__next__, jobs.batches().__next__, jobs.acknowledge):
+            try:
+                call()
+            except zt.UsedAfterFork:
+                os.write(1, b"refused ")
+        os._exit(0)
+    os.wait()
+"""
+
+
+@pytest.mark.slow
+def test_a_forked_child_cannot_use_the_subscriber_that_its_parent_reads(peer):
+    command = [sys.executable, "-c", FORKING, peer.address, roles.CLUSTER]
+    ended = subprocess.run(command, capture_output=True, timeout=HANG_SECONDS, check=True)
+    assert ended.stdout == b"refused " * 3
 
 
 DAEMON = """

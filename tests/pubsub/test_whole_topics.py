@@ -202,7 +202,7 @@ async def test_unsubscribing_from_other_tasks_ends_the_loop_and_leaves_no_place(
 
 
 @pytest.mark.slow
-async def test_under_asyncio_a_read_can_be_cancelled_and_a_closed_node_is_raised():
+async def test_under_asyncio_a_read_can_be_cancelled_and_closing_the_node_ends_the_loop():
     async def main(address):
         node = await zt.open_node(
             None, cluster=roles.CLUSTER, node_id="c", tls=None, drain_timeout=0
@@ -216,8 +216,7 @@ async def test_under_asyncio_a_read_can_be_cancelled_and_a_closed_node_is_raised
             assert await take(jobs, 1) == [b"new"]
             jobs.acknowledge()
             await node.aclose()
-            with pytest.raises(zt.Closed):
-                await anext(jobs)
+            assert await anext(jobs, None) is None
 
     async with filled() as (_, peer):
         await trio.to_thread.run_sync(asyncio.run, main(peer.address))

@@ -89,9 +89,9 @@ class Readers:
 
     def __init__(self) -> None:
         self.subscriptions: WeakSet[Inbox] = WeakSet()
-        self.broker_subscriptions: set[Callable[[], bool]] = set()
-        """For each open `pubsub.subscribe` block, a function that returns whether it may still have
-        messages to process. While one does, a drain keeps the node's peers usable.
+        self.broker_subscriptions: set[Callable[[list[object]], bool]] = set()
+        """For each open `pubsub.subscribe` block, a function that a drain calls with the excused
+        tasks and threads. It returns whether the subscriber is working, and ends one that is not.
         """
         self._readers: set[ref[Reader]] = set()
         """This is no `WeakSet`, which cannot be iterated while another thread adds to it."""
@@ -115,7 +115,8 @@ class Readers:
 
     def is_any_working(self) -> bool:
         """Whether a drain must keep the node's peers usable, because a reader may make calls."""
-        return self.count_working() > 0 or any(test() for test in self.broker_subscriptions)
+        working = [drain(self._excused) for drain in self.broker_subscriptions.copy()]
+        return self.count_working() > 0 or any(working)
 
     def count_working(self) -> int:
         """Return the number of readers that a drain must wait for now."""

@@ -13,13 +13,7 @@ from itertools import islice
 from typing import Self
 
 from ztransport._public import public
-from ztransport.pubsub._deliveries import (
-    Delivery,
-    Outstanding,
-    Receipt,
-    check_count,
-    unacknowledged,
-)
+from ztransport.pubsub._deliveries import Delivery, Receipt, check_count
 from ztransport.pubsub._read_ahead import ReadAhead
 from ztransport.sync._loop import acquire
 
@@ -30,9 +24,10 @@ class Subscriber:
 
     def __init__(self, ahead: ReadAhead, *, durable: bool, hold: bool) -> None:
         self._ahead, self._hold, self._is_exclusive = ahead, hold, durable and not hold
-        self._outstanding = Outstanding(hold=hold)
+        self._outstanding = ahead.outstanding
         self._taking = iter(ahead.unread.popleft, None)
         self._turn = threading.RLock()
+        self._loop = ahead.loop
 
     def __iter__(self) -> Self:
         """Iterate over the messages."""
@@ -42,12 +37,14 @@ class Subscriber:
         """Return the next message. An interrupted call consumes none."""
         # This repeats `_read_batch` for one message, because the lists would double its cost.
         ahead, outstanding, receipt = self._ahead, self._outstanding, None
+        if self._loop._is_forked:  # The lock may belong to a thread that only the parent has.
+            self._loop._check_caller()
         try:
             try:
                 if not self._turn.acquire(blocking=False):
                     acquire(self._turn)
                 if self._is_exclusive and outstanding.receipts and not ahead.is_closed:
-                    raise unacknowledged()
+                    raise outstanding.refusal()
                 if not ahead.fill(1):
                     raise StopIteration
                 receipt = ahead.unread[0]
@@ -67,7 +64,7 @@ class Subscriber:
     def batches(self, count_max: int = 1_000) -> Iterator[list[Delivery]]:
         """Iterate over lists of the messages that have arrived, to store each list at once.
 
-        It waits only for a list's first message. `acknowledge` acknowledges the whole list.
+        It waits only for a list's first message. Pass the processed messages to `acknowledge`.
 
         Args:
             count_max: The most messages in one list. Default: 1,000.
@@ -79,7 +76,7 @@ class Subscriber:
 
             for batch in orders.batches(100):
                 print([order.payload for order in batch])
-                orders.acknowledge()
+                orders.acknowledge(*batch)
         """
         check_count(count_max)
         return iter(partial(self._read_batch, count_max), [])
@@ -87,24 +84,27 @@ class Subscriber:
     def _read_batch(self, count_max: int) -> list[Delivery]:
         """Return up to ``count_max`` messages, or an empty list once the subscription has ended."""
         ahead, taken = self._ahead, list[Receipt]()
+        if self._loop._is_forked:
+            self._loop._check_caller()
         try:
             try:
                 acquire(self._turn)
                 if self._is_exclusive and self._outstanding.receipts and not ahead.is_closed:
-                    raise unacknowledged()
+                    raise self._outstanding.refusal()
                 if ahead.fill(count_max):
                     taken += islice(self._taking, min(count_max, len(ahead.unread)))
-                if self._is_exclusive or self._hold:
-                    self._outstanding.add_batch(taken)
+                batch = [receipt[0] for receipt in taken]
+                if batch and (self._is_exclusive or self._hold):
+                    self._outstanding.add_batch(batch, taken)
             finally:
                 try:  # noqa: SIM105 - only the lock knows whether a signal came before it was taken
                     self._turn.release()
                 except RuntimeError:
                     pass
-            return [receipt[0] for receipt in taken]
         except BaseException:
             self._put_back(taken)
             raise
+        return batch
 
     def _put_back(self, receipts: list[Receipt]) -> None:
         self._ahead.unread.extendleft(reversed(receipts))
@@ -116,12 +116,12 @@ class Subscriber:
         Any thread may call it, and it never waits.
 
         Args:
-            deliveries: The messages, in any order. Default: the last message or batch that was
-                read. With ``hold=True``, there is no default.
+            deliveries: The messages, in any order, or copies of them. Default: the last message
+                that was read. After `batches`, and with ``hold=True``, there is no default.
 
         Raises:
-            ConfigurationError: No message is given although the subscriber holds some, the messages
-                of a batch are given without ``hold=True``, or an argument is no `Delivery`.
+            ConfigurationError: No message is given although there is no default, or an argument is
+                no `Delivery`. Nothing is acknowledged then.
 
         Example::
 
@@ -129,13 +129,15 @@ class Subscriber:
                 print(order.payload)
                 orders.acknowledge()
         """
-        outstanding = self._outstanding.receipts
-        if self._is_exclusive and not deliveries and outstanding:
-            self._ahead.acknowledge(outstanding.values())
+        outstanding = self._outstanding
+        if self._loop._is_forked:
+            self._loop._check_caller()
+        if self._is_exclusive and deliveries == outstanding.batch and outstanding.receipts:
+            self._ahead.acknowledge(outstanding.receipts.values())
             outstanding.clear()
-        elif receipts := self._outstanding.select(deliveries):
+        elif receipts := outstanding.select(deliveries):
             self._ahead.acknowledge(receipts)
-            self._outstanding.remove(receipts)
+            outstanding.remove(receipts)
 
     def unsubscribe(self) -> None:
         """Delete the committed offset and end the iteration. Waits for an unreachable broker.

@@ -6,7 +6,7 @@ from __future__ import annotations
 class Cursor:
     """How far a subscriber has read and acknowledged one partition.
 
-    The epoch changes when the broker restarts. Offsets then begin again, and need a new cursor.
+    The epoch changes with the broker's store. Offsets then begin again, and need a new cursor.
     """
 
     __slots__ = ("committed", "early", "epoch", "next_offset")
@@ -17,29 +17,27 @@ class Cursor:
         """The offset of the first message that has not been delivered."""
         self.committed = offset
         """The offset of the first message that has not been acknowledged."""
-        self.early: set[int] = set()
-        """The offsets that were acknowledged out of order, above `committed`. They wait here for
-        the earlier ones, because a broker accepts only a cumulative count.
+        self.early: dict[int, int] = {}
+        """The sizes of the messages that were acknowledged out of order, by offset. They wait here
+        for the earlier ones, because a broker accepts only a cumulative count.
         """
 
-    def acknowledge(self, offset: int) -> None:
+    def acknowledge(self, offset: int, size: int) -> None:
         """Mark a message as processed, and advance `committed` if all earlier ones are too."""
-        if offset == self.committed and not self.early:
-            self.committed = offset + 1
-        elif offset == self.committed:
+        if offset == self.committed:
             self._commit(offset + 1)
         elif offset > self.committed:
-            self.early.add(offset)
+            self.early[offset] = size
 
     def skip_to(self, offset: int) -> None:
         """Move the cursor past the messages before ``offset``, which the broker has dropped."""
         if offset > self.committed:
             self.next_offset = max(self.next_offset, offset)
-            self.early = {early for early in self.early if early >= offset}
+            self.early = {early: size for early, size in self.early.items() if early >= offset}
             self._commit(offset)
 
     def _commit(self, offset: int) -> None:
         while offset in self.early:
-            self.early.remove(offset)
+            del self.early[offset]
             offset += 1
         self.committed = offset

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import ztransport as zt
 from ztransport._public import public
@@ -12,11 +12,6 @@ from ztransport.pubsub._cursor import Cursor
 from ztransport.pubsub._reader import Reader
 
 _logger = logging.getLogger("ztransport.pubsub")
-
-_UNACKNOWLEDGED: Final = (
-    "the last message is not acknowledged: call acknowledge() once it is processed, or pass"
-    " hold=True to subscribe if you work on several at a time"
-)
 
 
 @public("ztransport.pubsub")
@@ -27,7 +22,7 @@ class Delivery(NamedTuple):
     """What was published."""
 
     offset: int
-    """Its number in its partition. Offsets restart with the broker."""
+    """Its number in its partition. Offsets begin again only in a new store."""
 
     position: bytes
     """The point after this message and all that came before it, at which `subscribe` can resume."""
@@ -35,7 +30,7 @@ class Delivery(NamedTuple):
 
 Receipt: TypeAlias = tuple[Delivery, Reader, Cursor]
 """What is needed to acknowledge a delivery: the delivery, its partition's reader, and the cursor of
-its offset. The reader replaces its own cursor when the broker restarts.
+its offset. The reader replaces its own cursor when the epoch changes.
 """
 
 
@@ -43,44 +38,63 @@ class Outstanding:
     """The messages that a program has been given and has not acknowledged. Threads may share it."""
 
     def __init__(self, *, hold: bool) -> None:
-        self._hold, self._is_batch = hold, False
+        self.hold = hold
         self.receipts: dict[int, Receipt] = {}
         """The receipts by the `id` of their deliveries, because hashing a large payload is slow."""
+        self.batch: tuple[Delivery, ...] = ()
+        """The last batch; empty after a single message. Without ``hold``, the call of
+        `acknowledge` that has exactly these arguments covers all receipts, and needs no lookup.
+        """
+        self._by_position: dict[bytes, Receipt] = {}
+        """Finds the copies that return from another process. It is kept only from the first copy
+        on, because the position of many partitions is slow to hash.
+        """
+        self._expects_copies = self._is_indexed = False
 
     def add_single(self, receipt: Receipt) -> None:
         """Record a message that the program has read singly, and has yet to acknowledge."""
-        self.receipts[id(receipt[0])], self._is_batch = receipt, False
+        self.receipts[id(receipt[0])], self.batch = receipt, ()
+        if self._expects_copies:
+            self._index([receipt])
 
-    def add_batch(self, receipts: Iterable[Receipt]) -> None:
+    def add_batch(self, batch: list[Delivery], receipts: list[Receipt]) -> None:
         """Record messages that the program has read as a batch, and has yet to acknowledge."""
-        self._is_batch = True
-        for receipt in receipts:
-            self.receipts[id(receipt[0])] = receipt
+        self.batch = tuple(batch)
+        self.receipts.update(zip(map(id, batch), receipts, strict=True))
+        if self._expects_copies:
+            self._index(receipts)
 
-    def remove(self, receipts: Iterable[Receipt]) -> None:
+    def remove(self, receipts: Sequence[Receipt]) -> None:
         """Stop tracking messages that are acknowledged, or that an interrupted read puts back."""
         for receipt in receipts:
             self.receipts.pop(id(receipt[0]), None)
+        if self._expects_copies:
+            for receipt in receipts:
+                self._by_position.pop(receipt[0].position, None)
+
+    def clear(self) -> None:
+        """Stop tracking all messages, which are acknowledged."""
+        self.batch = ()
+        self._by_position.clear()
+        self.receipts.clear()  # This comes last, because it lets another thread read.
 
     def select(self, deliveries: Sequence[Delivery]) -> list[Receipt]:
-        """Return the receipts of ``deliveries``, or all outstanding ones if none are given.
+        """Return the receipts of ``deliveries``, or that of the last message if none are given.
 
         Raises `ConfigurationError` where that could acknowledge an unprocessed message.
         """
-        if deliveries and self._is_batch and self.receipts and not self._hold:
-            # A batch is acknowledged only as a whole. If all messages failed,
-            # `acknowledge(*successes)` would have no arguments, and so would acknowledge them all.
-            raise zt.ConfigurationError(
-                "a batch is acknowledged as a whole: call acknowledge() without arguments, or pass"
-                " hold=True to subscribe if you acknowledge single messages"
-            )
         if deliveries:
             return [
                 receipt
                 for delivery in deliveries
                 if (receipt := self.receipts.get(id(delivery)) or self._find_copy(delivery))
             ]
-        if self._hold and self.receipts:
+        if self.receipts and self.batch:
+            raise zt.ConfigurationError(
+                "after batches(), pass the processed messages: call acknowledge(*batch) for the"
+                " whole batch or acknowledge(delivery) for one, and skip the call if there are none"
+            )
+        if self.receipts and self.hold:
             raise zt.ConfigurationError(
                 "with hold=True, pass the processed messages: call acknowledge(*deliveries), and"
                 " skip that call if there are none"
@@ -93,24 +107,41 @@ class Outstanding:
                 f"acknowledge takes each Delivery as an argument, not a {type(delivery).__name__}:"
                 " write acknowledge(delivery) or acknowledge(*batch)"
             )
-        # A delivery that has returned from another process is a copy, so it is found by equality.
-        receipts = list(self.receipts.values())
-        return next((receipt for receipt in receipts if receipt[0] == delivery), None)
+        if not self._is_indexed:
+            # In this order, no receipt is missed if another thread adds one or a signal interrupts.
+            self._expects_copies = True
+            self._index(list(self.receipts.values()))
+            self._is_indexed = True
+        receipt = self._by_position.get(delivery.position)
+        return receipt if receipt is not None and receipt[0] == delivery else None
+
+    def _index(self, receipts: Iterable[Receipt]) -> None:
+        for receipt in receipts:
+            self._by_position[receipt[0].position] = receipt
+
+    def refusal(self) -> zt.ConfigurationError:
+        """Return the error for a read while the previous message or batch is unacknowledged."""
+        if not self.batch:
+            cause = "the last message is not acknowledged: call acknowledge() once it is processed"
+        else:
+            cause = (
+                f"the last batch is not acknowledged in full ({len(self.receipts)} of"
+                f" {len(self.batch)} left): call acknowledge(*batch) once it is processed"
+            )
+        return zt.ConfigurationError(
+            f"{cause}, or pass hold=True to subscribe if you work on several at a time"
+        )
 
     def warn(self, topic: str) -> None:
         """Warn of the oldest message that is unacknowledged when the `subscribe` block ends."""
         if receipts := list(self.receipts.values()):
             _logger.warning(
                 "the message at offset %d of %r is not acknowledged, and will come again:"
-                " if it is processed, call acknowledge() before you leave the block",
+                " if it is processed, call acknowledge(%s) before you leave the block",
                 receipts[0][0].offset,
                 topic,
+                "*batch" if self.batch else "delivery" * self.hold,
             )
-
-
-def unacknowledged() -> zt.ConfigurationError:
-    """Return the error for a read while the previous message or batch is unacknowledged."""
-    return zt.ConfigurationError(_UNACKNOWLEDGED)
 
 
 def check_count(count_max: object) -> None:

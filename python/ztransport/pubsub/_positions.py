@@ -20,7 +20,8 @@ UNKNOWN: Final = b"\xff" * POSITION.size
 
 ADDED: Final = bytes(POSITION.size)
 """The position of a partition that was added after a position was stored, or after subscribing. It
-matches no broker's epoch, so the partition is read from its oldest message, and a gap is reported.
+matches no broker's epoch, so the partition is read from its oldest message. A gap is reported,
+unless that is the partition's first message, in a store that the subscriber knew before.
 """
 
 

@@ -19,10 +19,9 @@ from typing import Final
 
 import ztransport as zt
 from ztransport._broker.wire import DROPPED, MISROUTED
-from ztransport.pubsub._deliveries import (
-    Delivery,
-    Receipt,
-)
+from ztransport.pubsub._deliveries import Delivery, Outstanding, Receipt
+from ztransport.pubsub._draining import ending_in_drain
+from ztransport.pubsub._forgotten import watching_for_forgotten
 from ztransport.pubsub._merge import Merge
 from ztransport.pubsub._reader import OnGap
 from ztransport.sync._concurrency import Queue
@@ -59,11 +58,13 @@ class ReadAhead:
     _merge: Merge
 
     def __init__(
-        self, loop: BackgroundLoop, on_gap: OnGap | None, *, must_acknowledge: bool
+        self, loop: BackgroundLoop, on_gap: OnGap | None, *, durable: bool, hold: bool
     ) -> None:
         if inspect.iscoroutinefunction(on_gap):
             raise zt.ConfigurationError("a blocking subscriber's on_gap must not be an `async def`")
-        self._loop, self._on_gap, self._must_acknowledge = loop, on_gap, must_acknowledge
+        self.loop, self._on_gap, self._must_acknowledge = loop, on_gap, durable or hold
+        self.outstanding = Outstanding(hold=hold)
+        self._thread = loop.threads.current()
         self._stack = SharedExitStack()
         self.unread: deque[Receipt] = deque()
         self._gaps: deque[int | zt.Rejected | None] = deque()
@@ -87,10 +88,20 @@ class ReadAhead:
         on_gap = None if self._on_gap is None else self._gaps.append
         self._merge = await self._stack.enter_async_context(opening(on_gap=on_gap))
         self._stack.callback(self._flush)
+        self._stack.enter_context(watching_for_forgotten(self._merge, self.outstanding))
+        self._stack.enter_context(
+            ending_in_drain(self._merge, self._thread, self._has_unacknowledged)
+        )
         # The loop closes its `open_things` at the interpreter's exit. A daemon thread's
         # subscription would otherwise stay open, and hold up the node's drain.
-        self._loop.open_things.add(self._stack)
-        self._stack.callback(self._loop.open_things.discard, self._stack)
+        self.loop.open_things.add(self._stack)
+        self._stack.callback(self.loop.open_things.discard, self._stack)
+
+    def _has_unacknowledged(self) -> bool:
+        # A thread queues an acknowledgement before it removes the receipt, so this order sees both.
+        has_receipts = bool(self.outstanding.receipts)
+        self._flush()
+        return has_receipts
 
     async def close(self) -> None:
         """Send the last acknowledgements, and end the subscription if it has begun."""
@@ -106,14 +117,14 @@ class ReadAhead:
             growth = _AHEAD_SECONDS / max(monotonic() - self._fetched_at, _AHEAD_SECONDS / 2)
             self._ahead = min(max(math.ceil(self._ahead * growth), _AHEAD_MIN), _AHEAD_MAX)
             if self._watcher is None:
-                self._loop.run(self._fetch, max(count_max, self._ahead))
+                self.loop.run(self._fetch, max(count_max, self._ahead))
             else:
                 self._wait_for_watcher(max(count_max, self._ahead))
 
     def _wait_for_watcher(self, count_max: int) -> None:
-        self._loop._check_caller()
+        self.loop._check_caller()
         try:
-            self._wanted = count_max
+            self._merge.is_program_busy, self._wanted = False, count_max
             if self._watcher is not None and not self.unread:
                 if (seconds := time_left(wait_slice() or _ALIVE_SECONDS)) == 0:
                     raise expired()
@@ -190,7 +201,7 @@ class ReadAhead:
         """Queue acknowledgements for the background loop, which applies them in batches."""
         self._processed += receipts
         if (now := monotonic()) >= self._flush_at:
-            self._loop.soon_if_running(self._flush_later)
+            self.loop.soon_if_running(self._flush_later)
             self._flush_at = now + _FLUSH_SECONDS
 
     def _flush_later(self) -> None:
@@ -202,7 +213,7 @@ class ReadAhead:
 
     def unsubscribe(self) -> None:
         """Delete the committed offset at the broker."""
-        self._loop.run(self._unsubscribe)
+        self.loop.run(self._unsubscribe)
 
     async def _unsubscribe(self) -> None:
         self._flush()

@@ -7,7 +7,7 @@ from typing import Final, Self
 
 import ztransport as zt
 from ztransport._public import public
-from ztransport.pubsub._deliveries import Delivery, Outstanding, check_count, unacknowledged
+from ztransport.pubsub._deliveries import Delivery, Outstanding, check_count
 from ztransport.pubsub._merge import Merge
 
 _ALL: Final = 2**62
@@ -57,7 +57,7 @@ class Subscriber:
     def batches(self, count_max: int = 1_000) -> AsyncIterator[list[Delivery]]:
         """Iterate over lists of the messages that have arrived, to store each list at once.
 
-        It waits only for a list's first message. `acknowledge` acknowledges the whole list.
+        It waits only for a list's first message. Pass the processed messages to `acknowledge`.
 
         Args:
             count_max: The most messages in one list. Default: 1,000.
@@ -69,7 +69,7 @@ class Subscriber:
 
             async for batch in orders.batches(100):
                 print([order.payload for order in batch])
-                orders.acknowledge()
+                orders.acknowledge(*batch)
         """
         check_count(count_max)
         return _Batches(self._read_batch, count_max)
@@ -81,16 +81,20 @@ class Subscriber:
         if (first := merge.take() or await merge.wait_for_message()) is None:
             raise StopAsyncIteration
         receipts = merge.complete_batch(first, count_max)
+        batch = [receipt[0] for receipt in receipts]
         if self._is_exclusive or self._hold:
-            self._outstanding.add_batch(receipts)
+            self._outstanding.add_batch(batch, receipts)
         else:
             merge.acknowledge(receipts)
-        return [receipt[0] for receipt in receipts]
+        return batch
 
     def _refuse_read(self) -> None:
         if self._merge.is_closed:
             raise StopAsyncIteration
-        raise zt.ConfigurationError(_SHARED) if self._merge.turns.is_taken else unacknowledged()
+        if self._merge.turns.is_taken:
+            raise zt.ConfigurationError(_SHARED)
+        self._record_last()
+        raise self._outstanding.refusal()
 
     def acknowledge(self, *deliveries: Delivery) -> None:
         """Acknowledge processed messages, so that they do not come again. It never waits.
@@ -100,12 +104,12 @@ class Subscriber:
         Acknowledging a message twice, or after the block, has no effect.
 
         Args:
-            deliveries: The messages, in any order. Default: the last message or batch that was
-                read. With ``hold=True``, there is no default.
+            deliveries: The messages, in any order, or copies of them. Default: the last message
+                that was read. After `batches`, and with ``hold=True``, there is no default.
 
         Raises:
-            ConfigurationError: No message is given although the subscriber holds some, the messages
-                of a batch are given without ``hold=True``, or an argument is no `Delivery`.
+            ConfigurationError: No message is given although there is no default, or an argument is
+                no `Delivery`. Nothing is acknowledged then.
 
         Example::
 
@@ -120,13 +124,22 @@ class Subscriber:
                 reader, self._last = self._merge.last_reader, None
                 cursor = reader.cursor
                 cursor.committed = cursor.next_offset
-                if (feed := reader.feed) is not None:
+                if (feed := reader.feed) is not None and not feed.stream._is_closed:
                     feed.stream._acknowledge_lazily(_ALL)
+                else:
+                    self._merge.commit([reader])
                 return
             self._record_last()
+        elif self._is_exclusive and deliveries == self._outstanding.batch:
+            self._merge.acknowledge(self._receipts.values())
+            self._outstanding.clear()
+            return
         receipts = self._outstanding.select(deliveries)
         self._merge.acknowledge(receipts)
         self._outstanding.remove(receipts)
+
+    def _has_unacknowledged(self) -> bool:
+        return bool(self._last or self._receipts)
 
     def _record_last(self) -> None:
         if self._last is not None:

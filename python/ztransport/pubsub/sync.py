@@ -45,7 +45,7 @@ def publish(
     partition: int | None = None,
     timeout: float | None = 30.0,
 ) -> int:
-    """Queue a message at a broker, and return its offset, as `ztransport.pubsub.publish` does.
+    """Store a message at a broker, and return its offset, as `ztransport.pubsub.publish` does.
 
     Any thread may call it. If a signal's handler interrupts it, the message may still be queued.
 
@@ -95,6 +95,7 @@ def subscribe(
     hold: bool = False,
     partition: int | Literal["all"] | None = None,
     position: bytes | None = None,
+    start: Literal["latest"] | None = None,
     on_gap: Callable[[int | None], object] | None = None,
 ) -> Iterator[Subscriber]:
     """Subscribe for the duration of a ``with`` block, as `ztransport.pubsub.subscribe` does.
@@ -105,12 +106,13 @@ def subscribe(
         peer: A blocking peer or group.
         topic: The topic's name. The broker creates it on first use.
         name: Distinguishes several subscribers of one node and topic. Default: none.
-        durable: With `False`, the broker keeps no offset after the block, and neither a name nor
-            acknowledgements are needed. Default: `True`.
+        durable: With `False`, the subscriber is a view: it starts at the topic's end, and needs
+            neither a name nor acknowledgements. Default: `True`.
         hold: With `True`, any number of messages may be unacknowledged, also in several threads.
             Default: `False`, so each message or batch must be acknowledged before the next read.
         partition: Selects one partition by its number. Default: all partitions.
         position: A stored `Delivery.position` to resume after. Default: the committed offset.
+        start: With ``"latest"``, a new name starts at the topic's end. Default: it gets the past.
         on_gap: A function that the reading thread calls before the first message after a gap, with
             the number of lost messages or `None`. By default, losses raise `Rejected` once.
 
@@ -133,20 +135,27 @@ def subscribe(
         durable=durable,
         partition=partition,
         position=position,
+        start=start,
     )
-    ahead = ReadAhead(loop, on_gap, must_acknowledge=durable or hold)
+    ahead, is_closed = ReadAhead(loop, on_gap, durable=durable, hold=hold), False
     try:
-        loop.run(ahead.open, opening)
-        ahead.report_gaps()
-        yield (subscriber := Subscriber(ahead, durable=durable, hold=hold))
-        if durable and not ahead.is_closed:
-            subscriber._warn_of_unacknowledged(topic)
+        try:
+            loop.run(ahead.open, opening)
+            ahead.report_gaps()
+            yield (subscriber := Subscriber(ahead, durable=durable, hold=hold))
+            if durable and not ahead.is_closed:
+                subscriber._warn_of_unacknowledged(topic)
+        finally:
+            # The subscription is closed even if an enclosing `timeout` has expired. A forked child
+            # that exits its parent's block has no subscription to close, so its error is ignored.
+            with suppress(zt.UsedAfterFork), OwnTimeout(None):
+                loop.do_close(ahead.close)
+            is_closed = True
+            retire_if_unused(loop)
     finally:
-        # The subscription is closed even if an enclosing `timeout` has expired. A forked child that
-        # exits its parent's block has no subscription to close, so its error is ignored.
-        with suppress(zt.UsedAfterFork), OwnTimeout(None):
-            loop.do_close(ahead.close)
-        retire_if_unused(loop)
+        if not is_closed:  # A signal has interrupted the close, which would leave the name taken.
+            with suppress(zt.Error, RuntimeError), OwnTimeout(None):
+                loop.do_later(ahead.close)
 
 
 def _unwrap(peer: object) -> tuple[BackgroundLoop, Any]:
