@@ -61,8 +61,8 @@ def run_with_settings(
     """Run ``body(settings, ...)`` as a command, with one option for each entry of ``table``.
 
     The other parameters of ``body`` are the positional arguments, and its docstring is the help.
-    ``--help`` describes the settings named in ``common``, and ``--help-all`` all of them. ``removed``
-    is as in `Settings`.
+    ``--help`` describes the settings named in ``common``, and ``--help-all`` all of them.
+    ``removed`` is as in `Settings`.
     """
     _, *positional = inspect.signature(body, eval_str=True).parameters.values()
 
