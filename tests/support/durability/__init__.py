@@ -1,0 +1,1 @@
+"""A ledger of messages through kills and power cuts."""
