@@ -6,6 +6,7 @@ import sys
 from contextlib import AsyncExitStack
 from functools import partial
 
+import builds
 import trio
 import trio.testing
 
@@ -166,8 +167,9 @@ async def gateway(broker):
         await until_input_ends(made.node)
 
 
-async def broker():
-    async with open_broker("127.0.0.1:0", node_id="broker", **SETTINGS) as made:
+async def broker(directory):
+    topics = builds.topics(directory)
+    async with open_broker("127.0.0.1:0", node_id="broker", topics=topics, **SETTINGS) as made:
         await until_input_ends(made.node)
 
 

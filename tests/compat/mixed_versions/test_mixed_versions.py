@@ -31,7 +31,7 @@ def _installed_release():
 
 def launch(build, program, *arguments):
     """Start a program of this folder with the "old" library or the "new" one."""
-    variables = dict(os.environ)
+    variables = os.environ | {"BUILD": build}
     if build == "old":
         variables["PYTHONPATH"] = str(RELEASE / "lib")
     return subprocess.Popen([sys.executable, HERE / program, *arguments], env=variables, **PIPES)
@@ -84,9 +84,9 @@ def test_a_client_calls_a_server_through_a_gateway(start, builds):
 
 
 @mixes(3)
-def test_a_subscriber_gets_what_is_published_through_a_gateway(start, builds):
+def test_a_subscriber_gets_what_is_published_through_a_gateway(start, builds, tmp_path):
     client, gateway, broker = builds
-    address = start(gateway, "gateway", start(broker, "broker"))
+    address = start(gateway, "gateway", start(broker, "broker", tmp_path))
     assert json.loads(start(client, "subscriber", address)) == list(range(500))
 
 
@@ -132,12 +132,12 @@ def wait_until(condition):
 
 
 @pytest.mark.parametrize("order", ["clients gateway brokers", "brokers gateway clients"])
-def test_a_rolling_upgrade_and_its_rollback_lose_no_confirmed_message(order):
+def test_a_rolling_upgrade_and_its_rollback_lose_no_confirmed_message(order, tmp_path):
     """One publisher and one subscriber of each build run throughout, and get no error."""
     with ExitStack() as processes:
         start = partial(Service, processes)
         names = {"billing": "old", "always-old": "old", "always-new": "new"}
-        brokers = [start("old", "broker", "127.0.0.1:0", *names) for _ in range(2)]
+        brokers = [start("old", "broker", "127.0.0.1:0", tmp_path / own, *names) for own in "ab"]
         gateway = start("old", "gateway", "127.0.0.1:0", *(broker.address for broker in brokers))
         subscribers = [start(names[name], "subscriber", gateway.address, name) for name in names]
         publishers = [

@@ -11,6 +11,7 @@ from ztransport.broker import open_broker
 from ztransport.gateway import open_gateway
 from ztransport.metrics import Collector
 from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
 
 authority = certs.create_authority("post")
 leaf = authority.issue(["127.0.0.1"])
@@ -39,7 +40,9 @@ async def expect(**gauges):
 
 async def main():
     async with (
-        open_broker("127.0.0.1:0", cluster="post", node_id="b", tls=tls) as broker,
+        open_broker(
+            "127.0.0.1:0", cluster="post", node_id="b", tls=tls, topics=Topics("store")
+        ) as broker,
         zt.open_node(None, cluster="post", node_id="billing", tls=tls) as node,
     ):
         registry.register(Collector(broker.node))

@@ -33,7 +33,7 @@ async def check(address):
         assert await read(address, name, 6) == ([*range(6)], [])
 
 
-command = "ztransport broker --listen 127.0.0.1:0 --cluster post --partitions 2 --plaintext --drain-timeout 1"
+command = "ztransport broker --listen 127.0.0.1:0 --cluster post --partitions 2 --plaintext --drain-timeout 1 --in-memory"
 Path("broker.toml").write_text('[subscribers]\norders = ["billing", "shipping"]\n')
 for words in "--subscriber orders=billing --subscriber orders=shipping", "--config broker.toml":
     broker = subprocess.Popen(f"{command} {words}".split(), stdout=subprocess.PIPE)
@@ -50,6 +50,7 @@ assert (
 
 async def embedded():
     topics = Topics(
+        None,
         partitions=2,
         queue_messages_max=8,
         subscribers={"orders": ["billing", "shipping", "misspelt"]},
@@ -76,7 +77,7 @@ async def embedded():
 trio.run(embedded)
 for wrong in {"orders": "billing"}, {"orders": [""]}, ["orders"]:
     try:
-        Topics(subscribers=wrong)
+        Topics(None, subscribers=wrong)
     except zt.ConfigurationError:
         continue
     raise AssertionError(f"{wrong} was accepted")

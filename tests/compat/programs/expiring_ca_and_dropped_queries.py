@@ -10,6 +10,7 @@ from ztransport import certs
 from ztransport.broker import open_broker
 from ztransport.metrics import Collector
 from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
 
 authority = certs.create_authority("post", days=200)
 leaf = authority.issue(["127.0.0.1"])
@@ -53,7 +54,13 @@ async def main():
     limits = zt.Limits(streams_max=8)
     async with (
         open_broker(
-            "127.0.0.1:0", cluster="post", node_id="b", tls=tls, limits=limits, drain_timeout=1
+            "127.0.0.1:0",
+            cluster="post",
+            node_id="b",
+            tls=tls,
+            limits=limits,
+            drain_timeout=1,
+            topics=Topics(None),
         ) as broker,
         zt.open_node(None, cluster="post", node_id="billing", tls=tls, drain_timeout=1) as node,
     ):

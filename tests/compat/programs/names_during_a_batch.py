@@ -10,6 +10,7 @@ from ztransport.broker import open_broker
 from ztransport.gateway import open_gateway
 from ztransport.pubsub import publish
 from ztransport.testing import crash
+from ztransport.topics import Topics
 
 SHARED = {"cluster": "mill", "tls": None}
 
@@ -43,7 +44,7 @@ async def batch_on_asyncio(release):
 
 async def crashed_gateway():
     async with (
-        open_broker("127.0.0.1:0", node_id="broker", **SHARED) as broker,
+        open_broker("127.0.0.1:0", node_id="broker", topics=Topics(None), **SHARED) as broker,
         open_gateway(
             "127.0.0.1:0", brokers=[broker.node.address], node_id="gateway", **SHARED
         ) as gateway,

@@ -75,7 +75,7 @@ async def restart():
         publishing = asyncio.ensure_future(
             publish(peer, "orders", b"coffee", key="north", timeout=100)
         )
-        successor, _ = await asyncio.to_thread(server, f"broker --listen {inner}")
+        successor, _ = await asyncio.to_thread(server, f"broker --in-memory --listen {inner}")
         assert await publishing == 0
         async with subscribe(
             peer, "orders", partition=NORTH, position=position, on_gap=gaps.append
@@ -92,7 +92,9 @@ async def restart():
 
 
 # On an address of its own, no other program takes the broker's port during the restart.
-broker, inner = server(f"broker --listen 127.0.{random.randint(1, 250)}.1:0 --queue-messages-max 5")
+broker, inner = server(
+    f"broker --in-memory --listen 127.0.{random.randint(1, 250)}.1:0 --queue-messages-max 5"
+)
 gateway, address = server(f"gateway --listen 127.0.0.1:0 --broker {inner}")
 trio.run(places)
 broker = asyncio.run(restart())
