@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 
 import pytest
 import trio
 import trio.testing
-from trio.testing import MockClock
 
 import ztransport as zt
 from tests.support import roles
@@ -15,6 +15,7 @@ from tests.support.names import named_stream
 from tests.support.waiting import until
 from ztransport._core.stream import Batches
 from ztransport.broker import OFFSET, open_broker
+from ztransport.pubsub import subscribe
 from ztransport.topics import Topics
 
 FIVE = [b"%d" % number for number in range(5)]
@@ -46,11 +47,7 @@ async def test_every_subscriber_gets_every_message() -> None:
         assert await roles.take(other, 1) == [b"o"]
 
 
-@pytest.mark.parametrize("gap_seconds", [0, 3_600], ids=["all lone", "few lone"])
-async def test_lone_messages_and_bursts_arrive_in_order_while_other_subscribers_stall_or_leave(
-    gap_seconds: float, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ztransport.broker._delivery._BURST_GAP_SECONDS", gap_seconds)
+async def test_lone_messages_and_bursts_arrive_in_order_while_other_subscribers_stall_or_leave():
     published: list[bytes] = []
     async with (
         roles.served() as (_, peer),
@@ -74,7 +71,7 @@ async def test_lone_messages_and_bursts_arrive_in_order_while_other_subscribers_
 async def test_a_publish_request_is_routed_alike_to_a_new_and_to_an_existing_topic(
     partitions: int,
 ) -> None:
-    topics, route = Topics(partitions=partitions), {"key": b"customer-7"}
+    topics, route = Topics(None, partitions=partitions), {"key": b"customer-7"}
     async with roles.served(topics) as (_, peer):
         for offset in range(2):
             with pytest.raises(zt.Rejected, match="a partition must be a number below"):
@@ -85,7 +82,7 @@ async def test_a_publish_request_is_routed_alike_to_a_new_and_to_an_existing_top
 
 
 async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() -> None:
-    topics = Topics()
+    topics = Topics(None)
     partition = topics.partition(b"jobs", {})
     async with roles.served(topics) as (_, peer):
         async with (
@@ -101,12 +98,12 @@ async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() 
             assert await roles.take(slow, 4) == FIVE[:4]
             slow.finish()
             assert await roles.drained(slow) == FIVE[4:]
-        await partition.wait_delivered()
+        await until(lambda: partition.begin == 5)
         assert (partition.begin, partition.end) == (5, 5)
 
 
 async def test_publishers_choose_a_partition_by_key_and_subscribers_by_number() -> None:
-    async with roles.served(Topics(partitions=4)) as (_, peer):
+    async with roles.served(Topics(None, partitions=4)) as (_, peer):
         for key in (b"a", b"b", b"c", b"d", b"e", b"f"):
             await roles.publish(peer, b"jobs", [key], key=key)
         found = []
@@ -138,7 +135,7 @@ EXPECTED_BY_PARTITION = [[b"d", b"f"], [b"b"], [b"e"], [b"a", b"c"]]
 async def test_an_invalid_topic_or_partition_is_rejected(
     topic: bytes, metadata: dict[str, bytes]
 ) -> None:
-    async with roles.served(Topics(partitions=4)) as (_, peer):
+    async with roles.served(Topics(None, partitions=4)) as (_, peer):
         for subject in ("publish", "subscribe"):
             async with peer.open_stream(subject, topic, metadata=metadata) as stream:
                 with pytest.raises(zt.Rejected):
@@ -148,7 +145,7 @@ async def test_an_invalid_topic_or_partition_is_rejected(
 
 
 async def test_topics_are_accepted_up_to_the_name_length_and_count_limits() -> None:
-    async with roles.served(Topics(topics_max=2)) as (_, peer):
+    async with roles.served(Topics(None, topics_max=2)) as (_, peer):
         await roles.publish(peer, b"x" * 255, [b"1"])
         await roles.publish(peer, b"y", [b"1"])
         await roles.publish(peer, b"y", [b"2"])
@@ -163,9 +160,9 @@ async def test_a_queue_accepts_messages_up_to_its_limit_and_then_reports_overloa
     bound = {"queue_bytes_max": 10} if by_bytes else {"queue_messages_max": 5}
     messages = [b"%02d" % number for number in range(6)]
     for count in (4, 5):
-        async with roles.served(Topics(**bound)) as (_, peer):
+        async with roles.served(Topics(None, **bound)) as (_, peer):
             await roles.publish(peer, b"jobs", messages[:count])
-    topics = Topics(**bound)
+    topics = Topics(None, **bound)
     async with roles.served(topics) as (_, peer):
         async with peer.open_stream("publish", b"jobs") as stream:
             await stream.send_many(messages)
@@ -184,23 +181,10 @@ async def test_a_queue_accepts_messages_up_to_its_limit_and_then_reports_overloa
 
 
 async def test_a_message_larger_than_the_queue_is_refused_and_the_queue_stays_usable() -> None:
-    async with roles.served(Topics(queue_bytes_max=8)) as (_, peer):
+    async with roles.served(Topics(None, queue_bytes_max=8)) as (_, peer):
         with pytest.raises(zt.Overloaded):
             await roles.publish(peer, b"jobs", [b"x" * 9])
         await roles.publish(peer, b"jobs", [b"x" * 8])
-
-
-async def test_a_subclass_of_topics_sees_every_publish_request() -> None:
-    class Watched(Topics):
-        def using(self, topic, metadata):
-            used.append(topic)
-            return super().using(topic, metadata)
-
-    used: list[bytes] = []
-    async with roles.served(Watched()) as (_, peer):
-        for message in FIVE:
-            await peer.request("publish", message, metadata={"topic": b"orders"})
-    assert used == [b"orders"] * 5
 
 
 async def test_a_publish_request_returns_the_messages_offset() -> None:
@@ -233,7 +217,7 @@ async def test_acknowledged_messages_survive_the_publishers_disconnect() -> None
 
 
 async def test_messages_that_a_lost_subscriber_had_not_acknowledged_are_redelivered() -> None:
-    topics = Topics()
+    topics = Topics(None)
     partition = topics.partition(b"jobs", {})
     async with roles.served(topics) as (broker, peer):
         async with roles.client(broker.node.address) as lost:
@@ -278,7 +262,7 @@ async def test_broker_shutdown_delivers_queued_messages_and_ends_streams() -> No
 
 
 async def test_undelivered_messages_reach_a_new_broker_given_the_same_topics_object() -> None:
-    topics = Topics()
+    topics = Topics(None)
     async with roles.served(topics) as (_, peer):
         await roles.publish(peer, b"jobs", FIVE)
     async with (
@@ -314,122 +298,9 @@ async def test_a_drain_refuses_the_message_that_has_already_woken_its_publishers
         assert broker.topics.partition(b"jobs", {}).end == 0
 
 
-async def test_a_subscriber_that_stops_reading_is_cut_off_and_others_keep_receiving() -> None:
-    messages = [b"%d" % number for number in range(200)]
-    async with (
-        roles.broker(credit_timeout=0) as broker,
-        roles.client(broker.node.address, stream_window_count=64) as slow,
-        roles.client(broker.node.address) as fast,
-    ):
-        async with (
-            slow.open_stream("subscribe", b"jobs") as stuck,
-            fast.open_stream("subscribe", b"jobs") as stream,
-        ):
-            await roles.offset_of(stuck)
-            await roles.offset_of(stream)
-            await roles.publish(fast, b"jobs", messages)
-            assert await roles.take(stream, 200) == messages
-            with pytest.raises(zt.Overloaded, match="acknowledged nothing for 0 s"):
-                await roles.drained(stuck)
-            stream.finish()
-            await roles.drained(stream)
-        await until(lambda: len(broker.topics.partition(b"jobs", {})) == 0)
-
-
-async def test_a_subscriber_whose_unacknowledged_messages_fill_the_queue_is_cut_off() -> None:
-    async with (
-        roles.broker(credit_timeout=0, topics=Topics(queue_messages_max=3)) as broker,
-        roles.client(broker.node.address) as peer,
-        peer.open_stream("subscribe", b"jobs") as stream,
-    ):
-        await roles.offset_of(stream)
-        await roles.publish(peer, b"jobs", [b"m"] * 3)
-        batches = stream.batches(hold=True)
-        assert len(await anext(batches)) == 3
-        with pytest.raises(zt.Overloaded, match="queue is full"):
-            await roles.publish(peer, b"jobs", [b"m"])
-        with pytest.raises(zt.Overloaded, match="acknowledged nothing"):
-            await anext(batches)
-
-
-def test_subscribers_that_stall_at_different_messages_are_cut_off_at_the_same_time() -> None:
-    clock = MockClock()
-
-    async def main() -> None:
-        async with roles.served(Topics(queue_messages_max=5)) as (broker, peer):
-            partition = broker.topics.partition(b"jobs", {})
-            streams = [await named_stream(peer, b"jobs", name) for name in "abc"]
-            await until(lambda: partition.subscribers_count == 3)
-            partition.append([b"m"] * 5)
-            for count, stream in enumerate(streams, 2):
-                await roles.take(stream, count)
-                stream.acknowledge(count - 1)  # Otherwise a timer sends it, at any later moment.
-            await peer.request("epoch", b"")  # The acknowledgements arrive before its reply.
-            await trio.testing.wait_all_tasks_blocked()
-            assert partition.append([b"m"]) == 0
-            await trio.testing.wait_all_tasks_blocked()
-            clock.jump(5.001)
-            await until(lambda: partition.subscribers_count == 0)
-
-    trio.run(main, clock=clock)
-
-
-def test_a_slow_subscriber_is_cut_off_only_once_it_stalls_and_then_keeps_its_offset() -> None:
-    clock = MockClock()
-
-    async def main() -> None:
-        async with roles.broker() as broker, roles.client(broker.node.address) as peer:
-            # The last message fills the stream's flow-control window by itself, so the broker
-            # cannot send it until all the others are consumed.
-            await roles.publish(peer, b"jobs", [b"m"] * 20 + [bytes(1 << 20)])
-            partition = broker.topics.partition(b"jobs", {})
-            async with peer.open_stream("subscribe", b"jobs") as stream:
-                await roles.offset_of(stream)
-                for finished in range(6):
-                    await anext(stream)
-                    await until(lambda count=finished: partition.begin == count)
-                    clock.jump(3)
-                await anext(stream)
-            await until(lambda: partition.subscribers_count == 0)
-            assert partition.begin == 6
-
-    trio.run(main, clock=clock)
-
-
-def test_a_subscriber_is_cut_off_after_acknowledging_nothing_for_exactly_credit_timeout() -> None:
-    clock = MockClock()
-
-    async def main() -> None:
-        limits = {"stream_window_count": 64}
-        async with (
-            roles.broker(credit_timeout=5) as broker,
-            roles.client(broker.node.address, **limits) as peer,
-            peer.open_stream("subscribe", b"jobs") as stream,
-        ):
-            await roles.offset_of(stream)
-            await roles.publish(peer, b"jobs", [b"m"] * 200)
-            batches = stream.batches(hold=True)
-            taken = 1
-            for credit in (1, 2, 3):
-                # Read until the subscriber's flow-control credit is used up. From then on the
-                # broker is waiting for credit, and its timeout runs.
-                while taken < 64 + credit:
-                    taken += len(await batches.__anext__())
-                clock.jump(4.999)
-                await trio.testing.wait_all_tasks_blocked()
-                stream.acknowledge(credit + 1)
-            while taken < 64 + 4:
-                taken += len(await batches.__anext__())
-            clock.jump(5.001)
-            with pytest.raises(zt.Overloaded, match="acknowledged nothing for 5 s"):
-                await batches.__anext__()
-
-    trio.run(main, clock=clock)
-
-
 async def test_subscribers_beyond_subscriptions_max_are_refused_until_one_leaves() -> None:
     async with (
-        roles.served(Topics(subscriptions_max=2)) as (_, peer),
+        roles.served(Topics(None, subscriptions_max=2)) as (_, peer),
         peer.open_stream("subscribe", b"jobs") as first,
     ):
         await roles.offset_of(first)
@@ -445,7 +316,7 @@ async def test_subscribers_beyond_subscriptions_max_are_refused_until_one_leaves
 
 
 async def test_topics_that_only_subscribers_used_do_not_count_towards_topics_max() -> None:
-    topics = Topics(topics_max=2)
+    topics = Topics(None, topics_max=2)
     async with roles.served(topics) as (_, peer):
         for number in range(4):
             async with peer.open_stream("subscribe", b"typo-%d" % number) as stream:
@@ -457,35 +328,8 @@ async def test_topics_that_only_subscribers_used_do_not_count_towards_topics_max
             await peer.request("publish", b"1", metadata={"topic": b"third"})
 
 
-def test_a_topic_is_kept_only_while_it_is_in_use_or_has_messages() -> None:
-    topics = Topics(queue_bytes_max=1)
-    with topics.using(b"jobs", {}) as ours:
-        with topics.using(b"jobs", {}) as theirs:
-            assert theirs is ours
-        assert list(topics) == [ours]
-        assert ours.append([b"too long"]) == 0
-    assert list(topics) == []
-    with topics.using(b"jobs", {}) as partition:
-        partition.append([b"1"])
-    assert topics.partition(b"jobs", {}) is partition
-    kept = topics.partition(b"other", {})
-    with topics.using(b"other", {}):
-        pass
-    assert topics.partition(b"other", {}) is kept
-
-
-def test_fully_consumed_topics_are_freed_and_offsets_keep_increasing() -> None:
-    topics = Topics(topics_max=1)
-    for number, name in enumerate((b"session-1", b"session-2", b"session-1")):
-        with topics.using(name, {}) as partition, partition.subscribe() as subscription:
-            assert partition.begin == number, "offsets must not restart"
-            partition.append([b"1"])
-            partition.acknowledge(subscription, partition.end)
-        assert list(topics) == []
-
-
 def test_a_broker_under_asyncio_is_refused_before_it_serves():
-    opening = open_broker(None, cluster="c", node_id="b", tls=None)
+    opening = open_broker(None, cluster="c", node_id="b", tls=None, topics=Topics(None))
     with pytest.raises(zt.NotSupported, match="need Trio"):
         asyncio.run(opening.__aenter__())
 
@@ -498,18 +342,35 @@ async def test_a_wildcard_is_refused_for_publishers_subscribers_and_declarations
         with pytest.raises(zt.Rejected, match="no wildcards"):
             await anext(await peer.open_stream("subscribe", topic.encode()))
     with pytest.raises(zt.ConfigurationError, match="no wildcards"):
-        Topics(subscribers={topic: ["billing"]})
+        Topics(None, subscribers={topic: ["billing"]})
 
 
 @pytest.mark.parametrize("topic", [b"c++", b"tags.c#", b"a*b", b"a->b", b"#general"])
 def test_a_name_may_contain_the_characters_of_wildcards(topic) -> None:
-    assert Topics().partition(topic, {}).append([b""]) == 1
+    assert Topics(None).partition(topic, {}).append([b""]) == 1
 
 
 @pytest.mark.parametrize("metadata", [{"partition": b"0"}, {"key": b"tea"}])
 async def test_a_stream_must_select_one_of_several_partitions(metadata) -> None:
-    async with roles.served(Topics(partitions=2)) as (_, peer):
+    async with roles.served(Topics(None, partitions=2)) as (_, peer):
         with pytest.raises(zt.Rejected, match="only one of the topic's 2 partitions"):
             await anext(await peer.open_stream("subscribe", b"jobs"))
         stream = await peer.open_stream("subscribe", b"jobs", metadata=metadata)
         assert await roles.offset_of(stream) == 0
+
+
+async def test_a_subscriber_that_a_full_partition_refuses_may_retry():
+    async with (
+        roles.served(Topics(None, subscriptions_max=1)) as (_, peer),
+        subscribe(peer, "orders"),
+    ):
+        with pytest.raises(zt.Overloaded) as caught:
+            await anext(await named_stream(peer, b"orders", "second"))
+    assert caught.value.retry_safe
+
+
+@pytest.mark.parametrize("seconds", [-1, math.nan])
+async def test_a_hold_must_be_a_time(seconds):
+    with pytest.raises(zt.ConfigurationError, match="subscriber_hold"):
+        async with roles.broker(subscriber_hold=seconds):
+            pass

@@ -1,17 +1,21 @@
-"""`ztransport broker` takes its declared subscribers from options, variables and files."""
+"""`ztransport broker` takes its store and its subscribers from options, variables and files."""
+
+import signal
+import subprocess
 
 import pytest
 import yaml
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.durability.site import Server
 from tests.support.servers import PLAINTEXT, refused, running_server
 from tests.support.tree import ROOT
 from ztransport.cli import edge
 from ztransport.cli._node import node_table
 from ztransport.cli._server import SERVER
 from ztransport.cli._settings import Settings
-from ztransport.cli.broker import DECLARED, SUBSCRIBERS
+from ztransport.cli.broker import DECLARED, SUBSCRIBERS, default_directory
 from ztransport.pubsub import publish, subscribe
 
 __all__ = ["refused"]
@@ -59,13 +63,14 @@ async def test_each_declared_subscriber_gets_what_another_has_read(source, confi
 
 @pytest.mark.slow
 async def test_the_kubernetes_guides_broker_keeps_orders_for_both_services(authority, tmp_path):
-    deployment, _ = yaml.safe_load_all((ROOT / "docs/kubernetes/broker.yaml").read_text())
-    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    stateful_set, _ = yaml.safe_load_all((ROOT / "docs/kubernetes/broker.yaml").read_text())
+    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
     authority.write(tmp_path)
     authority.issue("127.0.0.1").write(tmp_path, "a")
     files = {"tls.crt": "a.chain.pem", "tls.key": "a.key.pem", "ca.crt": "ca.pem"}
     paths = {f"/tls/{mounted}": str(tmp_path / name) for mounted, name in files.items()}
-    values = {**paths, "0.0.0.0:9000": "127.0.0.1:0"}
+    values = {**paths, "/data/store": tmp_path / "store"}
+    values |= dict.fromkeys(["0.0.0.0:9000", "0.0.0.0:9600"], "127.0.0.1:0")
     options = (argument.split("=", 1) for argument in container["args"])
     arguments = [f"{option}={values.get(value, value)}" for option, value in options]
     chain, key, ca = paths.values()
@@ -183,3 +188,70 @@ def test_the_declarations_that_a_file_loses_are_logged(source, config, caplog, m
     found = declared(config, '[subscribers]\norders = ["billing", "shipping"]', **options)
     assert found == (("orders", "billing"),)
     assert "broker.toml, and drops orders=shipping:" in caplog.text
+
+
+@pytest.mark.slow
+async def test_by_default_a_killed_broker_finds_its_private_store_again(tmp_path, config):
+    broker = Server(tmp_path, ["broker", *config('credit_timeout = "1m"')])
+    for offset in range(2):
+        with broker.running():
+            async with roles.client(broker.address) as peer:
+                assert await publish(peer, "orders", b"tea") == offset
+    store = tmp_path / "broker.ztransport"
+    assert {path.stat().st_mode & 0o777 for path in store.iterdir()} == {0o600}
+    assert store.stat().st_mode & 0o777 == 0o700
+    log = broker.log.read_text()
+    assert (log.count("broker.ztransport"), log.count("credit_timeout is ignored")) == (1, 2)
+
+
+@pytest.mark.parametrize(
+    ("node_id", "stem"),
+    [
+        ("broker-0", "broker-0"),
+        ("../é", "..%2F%C3%A9"),
+        ("n" * 200, "n" * 200),
+        ("n" * 201, "n" * 200 + "-ad278f9e"),
+    ],
+)
+def test_each_node_id_keeps_the_name_of_its_directory(node_id, stem):
+    assert default_directory(node_id) == f"{stem}.ztransport"
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ("--in-memory --data-dir=store", "not both"),
+        ("--data-dir=/dev/null/store", "--data-dir"),
+        ("--credit-timeout=5s", "No such option"),
+        ("--storage-bytes-max=0", "bytes_max"),
+    ],
+)
+def test_bad_storage_options_stop_the_start(options, cause, refused):
+    assert cause in refused("broker", *PLAINTEXT, *options.split())
+
+
+def test_only_a_brokers_file_may_have_credit_timeout(refused, config):
+    assert "no setting 'credit_timeout'" in refused("gateway", *config("credit_timeout = 5"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("storage", "subscriber", "code"),
+    [("disk", "absent", 0), ("memory", "absent", 1), ("memory", "stalled", 1), ("memory", "", 0)],
+)
+async def test_a_stop_fails_only_if_it_loses_a_subscribers_messages(storage, subscriber, code):
+    options = [*PLAINTEXT, "--drain-timeout=100ms", *["--in-memory"] * (storage == "memory")]
+    async with (
+        running_server("broker", *options, stderr=subprocess.PIPE) as (process, announced),
+        roles.client(announced["address"], "billing") as peer,
+    ):
+        if subscriber:
+            await anext(stream := await peer.open_stream("subscribe", b"orders"))
+        if subscriber == "absent":
+            stream.close()
+        await publish(peer, "orders", b"tea")
+        process.send_signal(signal.SIGTERM)
+        assert await process.wait() == code
+        log = b"".join([part async for part in process.stderr])
+    assert (b"confirmed messages are lost for 'billing'" in log) == bool(code)
+    assert b"Traceback" not in log

@@ -8,7 +8,6 @@ from tests.support.servers import PLAINTEXT, running_server
 from tests.support.tls import config
 from tests.support.waiting import until
 from ztransport.pubsub import publish, subscribe
-from ztransport.topics._partition import queue_of
 
 BOUND_IDS = {"node_identities": {"*": "{node_id}.example"}}
 
@@ -34,7 +33,7 @@ async def may_claim(peer, name=b"billing"):
     return True
 
 
-async def test_subscribers_behind_two_gateways_have_their_own_places():
+async def test_subscribers_behind_two_gateways_have_their_own_offsets():
     async with (
         roles.broker() as broker,
         roles.gateway(broker.node.address) as inner,
@@ -45,7 +44,7 @@ async def test_subscribers_behind_two_gateways_have_their_own_places():
                 pass
         (queue,) = broker.topics
         await until(lambda: not queue.subscribers_count)
-        assert set(queue_of(queue).cursors.awaited()) == {"billing", "audit"}
+        assert (await roles.lags(broker)).keys() == {"billing", "audit"}
 
 
 @pytest.mark.parametrize(

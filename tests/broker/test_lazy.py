@@ -13,15 +13,14 @@ import trio.testing
 import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import until
-from ztransport.topics import Topics
-from ztransport.topics._queue import Queue
+from ztransport.topics import Partition, Topics
 
 
 @asynccontextmanager
-async def following(topics, **settings):
+async def following(topics):
     """Yield a broker, its partition, and a function that passes one message to a subscriber."""
     async with (
-        roles.served(topics, **settings) as (broker, peer),
+        roles.served(topics) as (broker, peer),
         peer.open_stream("subscribe", b"jobs") as stream,
         trio.open_nursery() as nursery,
     ):
@@ -45,37 +44,33 @@ async def following(topics, **settings):
 
 @pytest.mark.parametrize("bounds", [{}, {"queue_bytes_max": math.inf}])
 async def test_a_subscriber_that_keeps_up_acknowledges_a_few_times_a_second(monkeypatch, bounds):
-    calls, acknowledge = [], Queue.acknowledge
-    monkeypatch.setattr(Queue, "acknowledge", lambda *given: calls.append(acknowledge(*given)))
+    calls, acknowledge = [], Partition.acknowledge
+    monkeypatch.setattr(Partition, "acknowledge", lambda *given: calls.append(acknowledge(*given)))
     began = time.monotonic()
-    async with following(Topics(**bounds)) as (_, partition, pass_one):
+    async with following(Topics(None, **bounds)) as (_, partition, pass_one):
         for _ in range(100):
             await pass_one()
-        await until(lambda: partition.is_consumed)
+        await until(lambda: partition.begin == partition.end)
     assert 1 <= len(calls) <= 2 + (time.monotonic() - began) / 0.09
 
 
-@pytest.mark.parametrize(
-    ("bounds", "settings"),
-    [
-        ({"queue_messages_max": 1_000}, {}),
-        ({"queue_bytes_max": 1 << 20}, {}),
-        ({}, {"credit_timeout": 0.3}),
-    ],
-)
-async def test_a_small_queue_or_a_short_timeout_keeps_acknowledgements_prompt(bounds, settings):
-    async with following(Topics(**bounds), **settings) as (_, partition, pass_one):
+@pytest.mark.parametrize("bounds", [{"queue_messages_max": 1_000}, {"queue_bytes_max": 1 << 20}])
+async def test_a_small_queue_keeps_acknowledgements_prompt(bounds):
+    async with following(Topics(None, **bounds)) as (_, partition, pass_one):
         for _ in range(5):
             await pass_one()
-            assert partition.is_consumed
+            assert partition.begin == partition.end
 
 
 async def test_a_drain_collects_the_delayed_acknowledgements_at_once():
-    async with following(Topics()) as (broker, partition, pass_one), trio.open_nursery() as tasks:
+    async with (
+        following(Topics(None)) as (broker, partition, pass_one),
+        trio.open_nursery() as tasks,
+    ):
         await pass_one()
         tasks.start_soon(broker.drain, 60)
         await trio.testing.wait_all_tasks_blocked()
         (subscriber,) = broker.node.peers
         with pytest.raises(zt.NoHandler):
             await subscriber.request("round trip", b"")
-        assert partition.is_consumed
+        assert partition.begin == partition.end

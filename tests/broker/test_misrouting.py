@@ -9,6 +9,8 @@ import trio.lowlevel
 import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import until
+from ztransport._broker import wire
+from ztransport._broker.layouts import Layout
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 
@@ -35,8 +37,8 @@ async def refusals(peer, partition):
 async def misordered():
     """Yield two brokers, and the clients of two gateways that list them in opposite orders."""
     async with (
-        roles.broker(Topics(partitions=4), node_id="b0") as b0,
-        roles.broker(Topics(partitions=4), node_id="b1") as b1,
+        roles.broker(Topics(None, partitions=4), node_id="b0") as b0,
+        roles.broker(Topics(None, partitions=4), node_id="b1") as b1,
         roles.gateway(b0.node.address, b1.node.address, partitions=4, node_id="right") as right,
         roles.gateway(b1.node.address, b0.node.address, partitions=4, node_id="wrong") as wrong,
         roles.client(right.node.address, "billing") as billing,
@@ -48,8 +50,8 @@ async def misordered():
 
 async def test_a_broker_with_other_partitions_refuses_only_its_own():
     async with (
-        roles.broker(Topics(partitions=2)) as good,
-        roles.broker(Topics(partitions=4)) as bad,
+        roles.broker(Topics(None, partitions=2)) as good,
+        roles.broker(Topics(None, partitions=4)) as bad,
         roles.gateway(good.node.address, bad.node.address, partitions=2) as gateway,
         roles.client(gateway.node.address) as peer,
         subscribe(peer, "jobs") as jobs,
@@ -71,7 +73,7 @@ async def test_a_publish_that_overtakes_its_gateways_layout_is_refused(
 
     monkeypatch.setattr("ztransport._broker.layouts._announce", never)
     async with (
-        roles.broker(Topics(partitions=4)) as broker,
+        roles.broker(Topics(None, partitions=4)) as broker,
         roles.gateway(broker.node.address, partitions=4) as inner,
         roles.gateway((inner if has_inner_gateway else broker).node.address) as wrong,
         roles.gateway(inner.node.address, partitions=4) as right,
@@ -88,7 +90,7 @@ async def test_a_publish_that_overtakes_its_gateways_layout_is_refused(
 
 async def test_an_inner_gateway_refuses_an_outer_one_with_other_partitions():
     async with (
-        roles.broker(Topics(partitions=4)) as broker,
+        roles.broker(Topics(None, partitions=4)) as broker,
         roles.gateway(broker.node.address, partitions=4, node_id="inner") as inner,
         roles.gateway(inner.node.address) as outer,
         roles.client(outer.node.address) as peer,
@@ -147,7 +149,7 @@ async def test_a_running_subscriber_learns_of_a_message_that_only_another_gets(p
 
 @pytest.mark.parametrize("spelling", ["127.0.0.1", "localhost"])
 async def test_a_broker_may_have_several_numbers(spelling):
-    async with roles.served(Topics(partitions=2)) as (broker, direct):
+    async with roles.served(Topics(None, partitions=2)) as (broker, direct):
         addresses = broker.node.address, broker.node.address.replace("127.0.0.1", spelling)
         await publish(direct, "jobs", b"", partition=1)
         async with (
@@ -156,3 +158,41 @@ async def test_a_broker_may_have_several_numbers(spelling):
             subscribe(peer, "jobs", partition=0),
         ):
             assert await publish(direct, "jobs", b"", partition=1, timeout=None) == 1
+
+
+@pytest.mark.parametrize(
+    ("other", "agrees"),
+    [
+        (Layout(4, 0, ("a", "")), True),
+        (Layout(4, 0, ("a", "c")), False),
+        (Layout(4, 0, ("a", "b", "")), False),
+        (Layout(4, 1, ("", "")), False),
+        (Layout(2, 0, ("a", "b")), False),
+    ],
+)
+def test_layouts_agree_if_they_differ_only_in_unreachable_brokers(other, agrees):
+    own = Layout(4, 0, ("a", "b"))
+    assert own.agrees_with(other) == other.agrees_with(own) == agrees
+
+
+def test_the_query_for_partitions_needs_just_its_two_documented_keys():
+    assert wire.is_partitions_query({"partition": b"all", "with_partitions": b""})
+    assert not wire.is_partitions_query({"partition": b"all"})
+
+
+async def test_a_gateway_starts_unless_every_broker_is_refused(caplog):
+    async with (
+        roles.broker(Topics(None, partitions=2)) as good,
+        roles.broker(cluster="another") as bad,
+    ):
+        addresses = good.node.address, bad.node.address
+        async with roles.gateway(*addresses, partitions=2) as gateway:
+            assert isinstance(gateway.brokers.away[1], zt.WrongCluster)
+            async with roles.client(gateway.node.address) as peer:
+                await roles.publish(peer, b"jobs", [b"tea"])
+        assert f"cannot reach broker {bad.node.address}" in caplog.text
+        async with roles.gateway(bad.node.address, "unix:/nowhere") as gateway:
+            assert len(gateway.brokers.away) == 2
+        with pytest.raises(zt.WrongCluster):
+            async with roles.gateway(*addresses, cluster="third"):
+                pass

@@ -1,12 +1,10 @@
-"""The broker keeps a disconnected subscriber's offset for a while, unless the queue fills."""
+"""The broker keeps a disconnected subscriber's offset until that unsubscribes, or a timer ends."""
 
 import itertools
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 import pytest
 import trio
-from hypothesis import given
-from hypothesis import strategies as st
 
 import ztransport as zt
 from tests.support import roles
@@ -14,8 +12,7 @@ from tests.support.names import named_stream
 from tests.support.servers import PLAINTEXT, running_server
 from tests.support.waiting import until
 from ztransport.broker import OFFSET
-from ztransport.topics import Partition, Topics
-from ztransport.topics._partition import queue_of
+from ztransport.topics import Topics
 
 FIVE = [b"%d" % number for number in range(5)]
 ROUND_SECONDS = 60
@@ -110,7 +107,7 @@ def test_a_disconnected_subscribers_offset_expires_after_the_grace_period_and_is
 
 
 async def test_a_lost_subscribers_offset_survives_a_broker_restart():
-    topics = Topics()
+    topics = Topics(None)
     async with roles.broker(topics) as broker:
         await lose_a_subscriber(broker, broker.node.address)
     async with roles.broker(topics) as broker:
@@ -119,7 +116,7 @@ async def test_a_lost_subscribers_offset_survives_a_broker_restart():
 
 @pytest.mark.parametrize("limit", [{"queue_messages_max": 5}, {"queue_bytes_max": 5}])
 async def test_without_a_hold_an_absent_subscribers_backlog_gives_way_to_publishers(limit):
-    async with roles.served(Topics(**limit), subscriber_hold=0) as (broker, peer):
+    async with roles.served(Topics(None, **limit), subscriber_hold=0) as (broker, peer):
         await lose_a_subscriber(broker, broker.node.address)
         await roles.publish(peer, b"jobs", FIVE)
         with pytest.raises(zt.Rejected, match="were dropped"):
@@ -127,50 +124,8 @@ async def test_without_a_hold_an_absent_subscribers_backlog_gives_way_to_publish
         assert await consume_all(broker.node.address, "slow") == (5, FIVE)
 
 
-def test_an_empty_topic_with_only_disconnected_subscribers_is_evicted_for_a_new_topic():
-    topics = Topics(topics_max=1)
-    with topics.using(b"old", {}) as partition, partition.subscribe("slow"):
-        pass
-    assert list(topics) == [partition]
-    with topics.using(b"new", {}) as partition, partition.subscribe("slow"):
-        partition.append(FIVE)
-    assert list(topics) == [partition]
-    with pytest.raises(zt.LimitExceeded):  # A topic with unconsumed messages is not evicted.
-        topics.partition(b"third", {})
-
-
-STEPS = st.tuples(st.sampled_from(["append", "come", "lose", "close", "read"]), st.integers(0, 3))
-
-
-@pytest.mark.slow
-@given(st.lists(STEPS, max_size=60))
-def test_a_subscriber_misses_messages_only_if_the_queue_was_full(steps):
-    partition, present, expected = Partition(6, 99, 9), {}, {}
-    for step, number in steps:
-        if step == "append":
-            if len(partition) + number > 6:
-                expected = {name: expected[name] for name in present}
-            if partition.append(number * [b"m"]) < number and present:
-                assert partition.begin == min(expected.values())
-        elif step == "come" and number not in present:
-            stack = ExitStack()
-            subscription = stack.enter_context(partition.subscribe(str(number)))
-            assert subscription.offset == expected.setdefault(number, subscription.offset)
-            present[number] = stack, subscription
-        elif step == "read" and number in present:
-            expected[number] = min(expected[number] + 2, partition.end)
-            partition.acknowledge(present[number][1], expected[number])
-        elif step in ("lose", "close") and number in present:
-            stack, subscription = present.pop(number)
-            if step == "close":
-                subscription.is_closed = True
-                del expected[number]
-            stack.close()
-        assert partition.begin <= min(expected.values(), default=partition.end)
-
-
 @pytest.mark.parametrize("is_direct", [True, False])
-async def test_a_second_stream_needs_a_name_and_then_has_its_own_place(is_direct):
+async def test_a_second_stream_needs_a_name_and_then_has_its_own_offset(is_direct):
     async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
         (partition := broker.topics.partition(b"jobs", {})).append(FIVE)
         async with roles.client((broker if is_direct else gateway).node.address) as peer:
@@ -180,10 +135,11 @@ async def test_a_second_stream_needs_a_name_and_then_has_its_own_place(is_direct
             mailer = await named_stream(peer, b"jobs", "mailer")
             await roles.take(mailer, 3)
             mailer.acknowledge(3)
-            await until(lambda: queue_of(partition).cursors.highest("client#mailer").offset == 2)
+            while (await roles.lags(broker))["client#mailer"] != 3:
+                pass
             first.close()
         await until(lambda: not partition.subscribers_count)
-        assert queue_of(partition).cursors.awaited() == {"client": 0, "client#mailer": 2}
+        assert await roles.lags(broker) == {"client": 5, "client#mailer": 3}
 
 
 async def test_a_stream_that_unsubscribes_frees_its_name_at_once():
@@ -197,8 +153,8 @@ async def test_a_stream_that_unsubscribes_frees_its_name_at_once():
 
 
 async def test_a_brokers_epoch_id_changes_only_when_its_message_offsets_restart_from_zero():
-    topics, epochs = Topics(), []
-    for queues in (topics, topics, Topics()):
+    topics, epochs = Topics(None), []
+    for queues in (topics, topics, Topics(None)):
         async with (
             roles.broker(queues) as broker,
             roles.gateway(broker.node.address) as gateway,
@@ -284,20 +240,6 @@ async def test_what_a_subscriber_reads_after_its_subscription_has_ended_is_not_d
             await until(lambda: len(partition) == 0)
 
 
-def test_a_late_acknowledgement_releases_nothing_that_another_subscriber_needs():
-    partition = Partition(10, 10, 10)
-    partition.append(FIVE)
-    with partition.subscribe("behind"):
-        with partition.subscribe("ahead") as ahead:
-            pass
-        queue_of(partition).acknowledge_late(ahead, 2)
-        assert (partition.begin, partition.is_consumed) == (0, False)
-    queue_of(partition).acknowledge_late(ahead, 5)
-    assert (partition.begin, partition.is_consumed) == (0, True)
-    with partition.subscribe("behind") as behind, partition.subscribe("ahead") as ahead:
-        assert (behind.offset, ahead.offset) == (0, 5)
-
-
 @pytest.mark.parametrize("is_direct", [True, False])
 @pytest.mark.parametrize("has_failed", [True, False])
 async def test_a_subscriber_that_returns_at_once_gets_no_acknowledged_message_again(
@@ -325,3 +267,24 @@ async def test_a_finished_subscription_that_is_unread_delays_no_new_one(is_direc
             await until(lambda: unread.is_peer_finished)
             _, offset = await subscribed(peer)
             assert offset == 0
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+async def test_a_stream_resumes_at_its_position(is_direct):
+    async def start_at(offset):
+        metadata = {"with_epoch": OFFSET.pack(offset) + broker.topics.epoch}
+        async with peer.open_stream("subscribe", b"jobs", metadata=metadata) as stream:
+            assert await anext(stream) == metadata["with_epoch"]
+            stream.finish()
+            return await roles.drained(stream)
+
+    async with (
+        roles.broker() as broker,
+        roles.gateway(broker.node.address) as gateway,
+        roles.client((broker if is_direct else gateway).node.address) as peer,
+    ):
+        await roles.publish(peer, b"jobs", FIVE)
+        with pytest.raises(zt.Rejected, match="offset 5"):
+            await start_at(6)
+        assert await start_at(3) == FIVE[3:]
+        assert await start_at(5) == []

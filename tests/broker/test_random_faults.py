@@ -93,11 +93,11 @@ async def test_every_confirmed_message_arrives_or_its_subscriber_gets_an_error(s
                 ends[number] = 1 + await publish(shop, "orders", message, partition=number)
             await trio.sleep(0.1)
 
-    monkeypatch.setattr("ztransport.broker._server.CREDIT_TIMEOUT_SECONDS", 0.05)
     monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
-    monkeypatch.setattr("ztransport.topics._backpressure.SUSPENSION_SECONDS", 0.3)
     choices, ends, is_over = random.Random(seed), [0] * PARTITIONS, False
-    topics = Topics(partitions=PARTITIONS, queue_messages_max=8, subscribers={"orders": DECLARED})
+    topics = Topics(
+        None, partitions=PARTITIONS, queue_messages_max=8, subscribers={"orders": DECLARED}
+    )
     async with (
         roles.served(topics, subscriber_hold=HOLD_SECONDS, drain_timeout=0) as (broker, shop),
         roles.gateway(broker.node.address, partitions=PARTITIONS, drain_timeout=0) as gateway,

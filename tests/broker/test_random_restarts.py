@@ -24,7 +24,7 @@ REDIAL = zt.Limits(redial_cap_ms=50, stream_window_count=64)
 
 
 class Server:
-    """A broker that starts again, with empty queues, whenever it has stopped."""
+    """A broker in memory that starts again, with empty queues, whenever it has stopped."""
 
     def __init__(self, link):
         self.link, self.broker, self._stop = link, None, trio.CancelScope()
@@ -32,7 +32,9 @@ class Server:
     async def run(self):
         while True:
             declared = {"orders": DECLARED}
-            topics = Topics(partitions=PARTITIONS, queue_messages_max=256, subscribers=declared)
+            topics = Topics(
+                None, partitions=PARTITIONS, queue_messages_max=256, subscribers=declared
+            )
             with suppress(zt.Closed):
                 async with roles.broker(topics, drain_timeout=0.15) as self.broker:
                     self.link.server = self.broker.node.address
@@ -121,7 +123,6 @@ async def play_round(choices, shop, servers, services):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_no_running_subscriber_misses_a_message_without_a_report(seed, monkeypatch):
-    monkeypatch.setattr("ztransport.broker._server.CREDIT_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
     choices = random.Random(seed)
     async with AsyncExitStack() as stack:

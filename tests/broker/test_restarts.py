@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 
 import pytest
 import trio
@@ -14,7 +14,6 @@ from tests.support.waiting import until
 from ztransport.broker import open_broker
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
-from ztransport.topics._partition import queue_of
 
 FIVE = [b"%d" % number for number in range(5)]
 SETTINGS = {"cluster": roles.CLUSTER, "tls": None, "drain_timeout": 0}
@@ -31,35 +30,6 @@ async def offsets(subscriber, count):
 
 def disagreeing(broker):
     return next(value for name, _, value in broker._samples() if "disagreeing" in name)
-
-
-@pytest.mark.slow
-def test_an_overlapping_deploy_replays_nothing_later_and_its_place_expires(caplog):
-    async def main():
-        async with roles.broker() as broker:
-            partition, address = broker.topics.partition(b"jobs", {}), broker.node.address
-            async with AsyncExitStack() as stack:
-                old, *later = [await stack.enter_async_context(roles.client(address)) for _ in FIVE]
-                async with subscribe(old, "jobs") as first, subscribe(later[0], "jobs") as second:
-                    partition.append(FIVE)
-                    assert await offsets(first, 2) == (await offsets(second, 5))[:2]
-                    first.acknowledge()
-                    second.acknowledge()
-                for peer in later:
-                    await until(lambda: not partition.subscribers_count)
-                    partition.append([b"new"])
-                    async with subscribe(peer, "jobs") as jobs:
-                        assert await offsets(jobs, 1) == [partition.end - 1]
-                        jobs.acknowledge()
-                await until(lambda: not partition.subscribers_count)
-            for _ in range(11):
-                assert partition.begin == 2
-                clock.jump(60)
-                await trio.testing.wait_all_tasks_blocked()
-            assert (len(partition), partition.absent_count) == (0, 1)
-
-    trio.run(main, clock=(clock := trio.testing.MockClock()))
-    assert caplog.messages == []
 
 
 @pytest.mark.slow
@@ -88,42 +58,6 @@ async def test_a_subscriber_fails_over_within_a_group_until_that_is_closed(parti
             await publish(group, "jobs", b"", timeout=None)
 
 
-@pytest.mark.parametrize("limit", ["queue", "memory", "topics", "subscriptions"])
-def test_after_a_gateways_stop_no_limit_takes_a_place_for_five_seconds(limit, monkeypatch):
-    monkeypatch.setattr("ztransport.topics._memory.queues_limit", lambda: 1_000)
-    monkeypatch.setattr("ztransport.topics._memory.PARTITION_BYTES", 0)
-    topics = Topics(queue_messages_max=6, topics_max=1, subscriptions_max=2)
-
-    def press(partition):
-        if limit == "topics":
-            with suppress(zt.Overloaded):
-                topics.partition(b"other", {})
-        elif limit == "subscriptions":
-            with partition.subscribe(), partition.subscribe():
-                pass
-        else:
-            partition.append([b"", b""] if limit == "queue" else [bytes(900)])
-
-    async def main():
-        async with (
-            roles.broker(topics, subscriber_hold=0) as broker,
-            roles.gateway(broker.node.address) as gateway,
-            roles.client(gateway.node.address) as peer,
-            subscribe(peer, "jobs"),
-        ):
-            with topics.using(b"jobs", {}) as partition, partition.subscribe() as fast:
-                partition.acknowledge(fast, partition.append(FIVE))
-                gateway.stop_relays()
-                await until(lambda: partition.absent_count)
-            for seconds, places in ((4.9, 1), (0.2, 0)):
-                clock.jump(seconds)
-                await trio.testing.wait_all_tasks_blocked()
-                press(partition)
-                assert partition.absent_count == places
-
-    trio.run(main, clock=(clock := trio.testing.MockClock()))
-
-
 @pytest.mark.parametrize(
     ("order", "partitions", "count"),
     [("01", 6, 0), ("10", 6, 2), ("012", 6, 2), ("02", 6, 2), ("01", 3, 2)],
@@ -131,7 +65,7 @@ def test_after_a_gateways_stop_no_limit_takes_a_place_for_five_seconds(limit, mo
 async def test_gateways_that_disagree_are_logged_and_counted(order, partitions, count, caplog):
     async with AsyncExitStack() as stack:
         brokers = [
-            await stack.enter_async_context(roles.broker(Topics(partitions=6))) for _ in "012"
+            await stack.enter_async_context(roles.broker(Topics(None, partitions=6))) for _ in "012"
         ]
         addresses, first = [broker.node.address for broker in brokers], brokers[0]
         async with roles.gateway(*addresses[:2], partitions=6):
@@ -146,7 +80,7 @@ async def test_gateways_that_disagree_are_logged_and_counted(order, partitions, 
 async def test_a_broker_that_returns_with_other_partitions_is_noticed(caplog):
     async with roles.broker() as first, roles.gateway(first.node.address):
         await first.node.drain(30)
-        address, topics = first.node.address, Topics(partitions=2)
+        address, topics = first.node.address, Topics(None, partitions=2)
         async with open_broker(address, node_id="b", topics=topics, **SETTINGS) as second:
             await until(lambda: disagreeing(second) == 1)
     assert "it has 1 partitions, not 2" in caplog.text
@@ -184,27 +118,13 @@ async def test_a_stopping_gateway_answers_running_requests_before_it_ends_stream
     assert (relays, stream.is_closed) == ([1], True)
 
 
-@pytest.mark.parametrize("drain_timeout", [0, 30])
-async def test_the_end_of_a_gateways_block_reserves_its_subscribers_places(drain_timeout):
-    async with (
-        roles.broker(credit_timeout=3_600) as broker,
-        zt.open_node(None, node_id="shop", **SETTINGS) as node,
-    ):
-        partition = broker.topics.partition(b"jobs", {})
-        async with roles.gateway(broker.node.address, drain_timeout=drain_timeout) as gateway:
-            peer = await node.connect(gateway.node.address)
-            await anext(stream := await peer.open_stream("subscribe", b"jobs"))
-        await until(lambda: partition.absent_count and stream.is_closed)
-        assert len(queue_of(partition).cursors.reserved) == 1
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("partition", [0, "all"])
 async def test_unsubscribing_from_another_task_outlasts_an_outage(partition):
     async def read():
         assert [job async for job in jobs] == []
 
-    topics = Topics(partitions=2)
+    topics = Topics(None, partitions=2)
     async with (
         roles.served(topics) as (broker, peer),
         subscribe(peer, "jobs", partition=partition) as jobs,
@@ -218,4 +138,4 @@ async def test_unsubscribing_from_another_task_outlasts_an_outage(partition):
         assert list(topics)
         async with open_broker(broker.node.address, node_id="b", topics=topics, **SETTINGS):
             await until(lambda: not nursery.child_tasks)
-            assert list(topics) == []
+            assert not any(one.absent_count for one in topics)

@@ -74,7 +74,7 @@ async def test_a_stop_with_empty_queues_waits_for_no_timeout(order, state, parti
             task_status.started(opened.node.address)
             await stopping[opened.node.node_id].wait()
 
-    topics = Topics(partitions=2, queue_messages_max=9)
+    topics = Topics(None, partitions=2, queue_messages_max=9)
     stopping = {"broker": trio.Event(), "gateway": trio.Event()}
     async with trio.open_nursery() as servers, trio.open_nursery() as clients:
         address = await servers.start(server, roles.broker(topics, **DRAIN))

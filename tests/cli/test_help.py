@@ -8,7 +8,7 @@ import pytest
 from ztransport import cli
 from ztransport.cli import app
 
-SERVERS = ("broker", "gateway", "edge", "request")
+SERVERS = ("broker", "gateway", "edge", "request", "topics")
 GROUPS = [group.name for group in cli.app.registered_groups]
 SUBCOMMANDS = [
     f"{group.name} {command.name}"
@@ -58,7 +58,7 @@ def test_help_all_describes_every_setting_under_a_heading(help_of, monkeypatch, 
     monkeypatch.setattr(
         module,
         "run_with_settings",
-        lambda _name, _body, table, *_, common: arguments.update(table=table, common=common),
+        lambda _name, _body, table, *_, common, **__: arguments.update(table=table, common=common),
     )
     module.main([])
     flags = {one.name: one.flag for one in arguments["table"]}

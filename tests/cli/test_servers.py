@@ -201,8 +201,8 @@ def test_missing_or_contradictory_options_exit_with_2_and_the_reason(
         ("broker", "--partitions=4097", "1 to 4096 partitions"),
         ("broker", "--queue-messages-max=0", "at least 1"),
         ("broker", "--queue-bytes-max=0", "at least 1"),
-        ("broker", "--credit-timeout=-1", "credit_timeout"),
-        ("broker", "--credit-timeout=nan", "credit_timeout"),
+        ("broker", "--subscriber-hold=-1", "subscriber_hold"),
+        ("broker", "--retention=nan", "retention"),
         ("gateway", "--partitions=0", "at least one partition"),
     ],
 )

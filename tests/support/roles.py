@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -82,3 +83,14 @@ async def take(source: zt.Stream | Subscriber, count: int) -> list[Any]:
 async def drained(stream: zt.Stream) -> list[bytes]:
     """Read a stream to its end, and return its messages."""
     return [chunk async for chunk in stream]
+
+
+async def lags(broker: Broker) -> dict[str, int]:
+    """Return the number of messages that each name has not acknowledged, in all topics."""
+    async with client(broker.node.address, "operator") as peer:
+        listing = json.loads(await peer.request("topics", b""))
+    found: dict[str, int] = {}
+    for partition in listing["partitions"]:
+        for entry in partition["subscribers"]:
+            found[entry["name"]] = found.get(entry["name"], 0) + entry["lag"]
+    return found

@@ -31,7 +31,7 @@ FAULTS = [
     ("broker-0", signal.SIGSTOP),
     ("gateway-0", signal.SIGSTOP),
 ]
-"""None of these may cost a confirmed message, as the crash of a broker would."""
+"""None of these may cost a confirmed message."""
 
 PAUSE_SECONDS = 3
 FIRST_PORT = 21_400

@@ -7,7 +7,7 @@ certificates, and clients that come and go.
 That soak has two brokers and two gateways. Both subscribers must get each confirmed message once. A
 process that never restarts must not grow in memory, descriptors or threads from the second third of
 the run to the last. The load is light, so the machine may be busy. It covers neither the edge nor
-the crash of a broker.
+the crash of a broker, which `durability` does.
 """
 
 from __future__ import annotations
