@@ -34,7 +34,6 @@ from ztransport import certs
 from ztransport.broker import OFFSET, open_broker
 from ztransport.gateway import open_gateway
 from ztransport.topics import Topics
-from ztransport.topics._partition import queue_of
 
 if HAS_GRPCIO := importlib.util.find_spec("grpc") is not None:
     import grpc
@@ -371,11 +370,10 @@ async def zeebe_protocol(run):
 
 
 async def queues(run, *, has_gateway):
-    topics = Topics(queue_messages_max=6 if run.is_tiny else 100)
+    topics = Topics(None, queue_messages_max=6 if run.is_tiny else 100)
     partition, received = topics.partition(b"topic", {}), []
     partition.append([b"first", b"second", b"third"])
-    queue = queue_of(partition)
-    append = queue.append
+    append = partition.append
 
     def record(batch):
         for message in batch[: (count := append(batch))]:
@@ -383,10 +381,8 @@ async def queues(run, *, has_gateway):
                 pass
         return count
 
-    queue.append = record
-    run.cleanup.callback(topics.partition(b"topic", {}).release_places, "the run has ended")
-    # A drain waits for a subscriber that has left, until its hold ends.
-    front = await run.service("broker", open_broker, topics=topics, subscriber_hold=0.02)
+    partition.append = record
+    front = await run.service("broker", open_broker, topics=topics)
     if has_gateway:
         front = await run.service("gateway", open_gateway, brokers=[front.address])
     peer = await dial(run, await client(run), front)

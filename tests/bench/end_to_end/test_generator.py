@@ -14,8 +14,9 @@ import pytest
 import trio
 
 import ztransport as zt
-from ztransport.broker import OFFSET, open_broker
+from ztransport.broker import OFFSET
 from ztransport.certs import Authority
+from ztransport.testing import loopback_broker
 from ztransport_bench.host.generator import program
 from ztransport_bench.record.histograms import Histogram
 
@@ -419,7 +420,7 @@ async def test_every_subscriber_gets_every_message(
     publishers: int, subscribers: int, load: dict[str, Any]
 ) -> None:
     async with (
-        open_broker(LOOPBACK, cluster=CLUSTER, node_id="broker", tls=None) as broker,
+        loopback_broker(cluster=CLUSTER) as broker,
         generator() as running,
     ):
         for _ in range(2):  # The second measurement reuses the topic of the first.

@@ -83,7 +83,9 @@ def server(files):
 def broker():
     words = ["--cluster", "shop", "--plaintext", "--end-with-stdin"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, "-m", "ztransport.broker", *words], **pipes) as process:
+    with subprocess.Popen(
+        [sys.executable, "-m", "ztransport.broker", "--in-memory", *words], **pipes
+    ) as process:
         yield json.loads(process.stdout.readline())["address"]
 
 

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from ztransport.topics import Partition, Topics
+from ztransport.topics import Topics
 
 pytestmark = pytest.mark.stress
 
@@ -97,7 +97,7 @@ async def group_peers(server, _, count):
 
 async def many_topics(_server, _peer, count):
     """Fill a broker with ``count`` topics; evict the half without messages, and refuse as many."""
-    topics = Topics(topics_max=count)
+    topics = Topics(None, topics_max=count)
     for number in range(count // 2):
         with topics.using(b"old-%d" % number, {}) as partition, partition.subscribe("absent"):
             pass
@@ -107,8 +107,9 @@ async def many_topics(_server, _peer, count):
 
 
 async def stalled_subscribers(_server, _peer, count):
-    """Cut off ``count`` subscribers that stalled at different messages, and take their places."""
-    partition, blocks = Partition(count, count, count + 1), [ExitStack() for _ in range(count)]
+    """Let ``count`` subscribers stall at different messages and leave, and give up on them."""
+    topics = Topics(None, queue_messages_max=count, subscriptions_max=count + 1)
+    partition, blocks = topics.partition(b"jobs", {}), [ExitStack() for _ in range(count)]
     with partition.subscribe("healthy") as healthy:
         places = [one.enter_context(partition.subscribe(str(id(one)))) for one in blocks]
         partition.append(count * [b"m"])

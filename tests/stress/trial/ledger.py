@@ -82,19 +82,8 @@ class Ledger:
             yield "jobs twice" if row["flow"] == "put" else "repeated"
         if is_ok and row["flow"] == "put" and not counts[0]:
             yield "jobs lost"
-            if not any(killed and 0 < at - row["began"] < 30 for at, _, killed in broker_ends):
+            if not any(killed and 0 < at - row["began"] < 30 for at, killed in broker_ends):
                 yield "lost without a crash"
         for host in SUBSCRIBERS if is_ok and row["flow"] == "publish" else ():
             if not self.got[host, name]:
                 yield "missed"
-                if not self._is_explained(row, host, broker_ends):
-                    yield "missed without a reported gap"
-
-    def _is_explained(self, row, host, broker_ends):
-        """Whether the next gap that the subscriber was told of accounts for a missed message."""
-        own = [gap for gap in self.rows["gap"] if gap["host"] == host and gap["at"] > row["began"]]
-        # A subscriber of the whole topic does not learn the partition, so any gap may be the one.
-        gaps = [gap for gap in own if gap["partition"] == row["partition"]][:1]
-        gaps += [gap for gap in own if gap["partition"] == "all"][:PARTITIONS]
-        ends = [at for at, partition, _ in broker_ends if partition == row["partition"]]
-        return any(x["missed"] or any(row["began"] < at < x["at"] for at in ends) for x in gaps)

@@ -18,7 +18,7 @@ from ztransport.pubsub import publish, subscribe
 
 GATEWAYS = ["gw.zt.test:9100", "g2.zt.test:9100"]
 PUTS_PER_SECOND, PUBLISHES_PER_SECOND = 3, 9
-FLOOD_MEGABYTES = 70  # more than a queue holds
+FLOOD_MEGABYTES = 70
 
 
 def note(kind, **fields):

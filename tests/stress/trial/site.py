@@ -112,7 +112,7 @@ class Site(ExitStack):
                 self.bad_exits.append(f"{program.title} {program.ended}: {program.last_words()}")
             program.close()
         if host in BROKERS:
-            self.broker_ends.append((time.time(), BROKERS.index(host), number == signal.SIGKILL))
+            self.broker_ends.append((time.time(), number == signal.SIGKILL))
 
     def filter(self, rules, seconds):
         """Apply a rule on each host for a while. Filtering on arrival tells senders nothing."""

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.stress
 
 OUTAGE_SECONDS = 17  # longer than the liveness timeout
 COLUMNS = ("calls", "failed put", "failed publish", "jobs lost", "jobs twice", "missed", "gaps")
-NEVER = ("ran though retry_safe", "lost without a crash", "missed without a reported gap")
+NEVER = ("ran though retry_safe", "lost without a crash", "missed", "gaps")
 
 
 def restart(site, *hosts, number=signal.SIGTERM, moves=False):
@@ -124,7 +124,7 @@ GRACEFUL = {
     "slow-6s": lambda site: slow(site, 6, 7),
     "slow-restart-gateway": lambda site: slow(site, 1, 4, "gw"),
     "slow-restart-broker": lambda site: slow(site, 1, 4, "b1"),
-    "full-queue": flood,
+    "backlog": flood,
 }
 FAULTS = {
     "kill-broker": lambda site: restart(site, "b1", number=signal.SIGKILL),
@@ -162,7 +162,7 @@ def site(tmp_path):
         yield site
 
 
-def test_restarts_fail_no_call_and_subscribers_are_told_of_every_gap(site, checks):
+def test_restarts_fail_no_call_and_subscribers_miss_nothing(site, checks):
     events, spans, ledger = GRACEFUL | FAULTS, [], site.ledger
     for name in os.environ.get("TRIAL_EVENTS", ",".join(events)).split(","):
         began = time.time()
