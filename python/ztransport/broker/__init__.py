@@ -1,8 +1,9 @@
-"""A broker: it handles requests, queues published messages, and pushes them to subscribers.
+"""A broker: it handles requests, stores published messages, and pushes them to subscribers.
 
-The queues are in `ztransport.topics`, and a client is in `ztransport.pubsub`. Usage::
+The topics are in `ztransport.topics`, and a client is in `ztransport.pubsub`. Usage::
 
-    async with open_broker("0.0.0.0:9000", cluster="c", node_id="b1", tls=tls) as broker:
+    topics = Topics("/var/lib/orders")
+    async with open_broker(address, cluster="c", node_id="b1", tls=tls, topics=topics) as broker:
         broker.node.handle("orders.count", lambda message: b"%d" % len(orders))
         await trio.sleep_forever()
 

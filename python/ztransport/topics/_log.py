@@ -1,215 +1,161 @@
-"""Stores the messages of one partition, within its bounds and the broker's memory budget."""
+"""The messages of one partition, and the topic that it belongs to."""
 
 from __future__ import annotations
 
-import sys
-from collections import deque
-from collections.abc import Callable, Iterator, MutableSequence, Sequence
-from itertools import islice
+import logging
+import math
+from bisect import bisect_right
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
 
-from trio.lowlevel import ParkingLot
+from ztransport.topics._store import Batch, DamagedBatch, Head, State, Store
 
-from ztransport.topics import _memory
-from ztransport.topics._budget import Budget
-from ztransport.topics._memory import MESSAGE_OVERHEAD
+if TYPE_CHECKING:
+    import trio
 
-_Watcher = Callable[[list[bytes]], object]
+    from ztransport.topics._commits import Commit
+    from ztransport.topics._partition import Partition
+    from ztransport.topics._subscribers import Subscribers
+
+_BATCH_BYTES: Final = 1 << 20
+_CUT_BATCHES: Final = 512
+
+_logger = logging.getLogger("ztransport.broker")
+
+
+@dataclass(eq=False, slots=True)
+class Topic:
+    """What the partitions of a topic share. A partition exists only once it has been used."""
+
+    name: str
+    declared: tuple[str, ...]
+    used_at: float
+    logs: dict[int, Log] = field(default_factory=dict)
+    size: int = 0
+    """The bytes that count against the budget."""
+    users: int = 0
+    holders: int = 0
+    """The number of committed offsets, in all partitions, for which messages wait."""
+    acknowledged_at: dict[str, float] = field(default_factory=dict)
+    """When each name has last acknowledged a message in any partition."""
+    is_viewed: bool = False
+    is_half_full: bool = False
+
+    @property
+    def is_live(self) -> bool:
+        """Whether only views read the topic, so that no message waits for a first subscriber."""
+        return self.is_viewed and not self.holders
 
 
 class Log:
-    """A partition's messages, from the offset `begin` up to `end`. `size` counts payload bytes."""
+    """The offsets from `begin` up to `end` are stored, and those up to `next` await a commit."""
 
-    def __init__(self, messages_max: int, bytes_max: int, begin: int, budget: Budget) -> None:
-        self._messages_max, self._bytes_max, self._budget = messages_max, bytes_max, budget
-        self._messages: list[bytes] = []
-        """The messages from the offset `_first` on. Those before `begin` are blanked, and removed
-        once they fill half the list, because removing any shifts all the others.
-        """
-        self._first = self.begin = self.end = begin
-        self.size = self._dropped_bytes = 0
-        self._watchers: tuple[_Watcher, ...] = ()
-        self._appended = ParkingLot()
-        self.history: deque[bytes] | None = None
-        """The consumed messages that directly precede `begin`, if they are kept for subscribers of
-        an earlier broker. They only use the space that the queue leaves free, and stay charged to
-        the budget.
-        """
-        self._history_bytes = 0
-        self.measure: Callable[[], None] = budget.measure
-        self.find_memory: Callable[[int], int] = lambda needed: needed
-        """Tries to make the given bytes available in the broker's memory budget, and returns how
-        many bytes this log may add.
-        """
+    subscribers: Subscribers
 
-    def __len__(self) -> int:
-        return self.end - self.begin
-
-    @property
-    def capacity(self) -> tuple[int, int]:
-        """The bounds in messages and bytes, as integers even if they are infinite."""
-        return int(min(self._messages_max, sys.maxsize)), int(min(self._bytes_max, sys.maxsize))
+    def __init__(self, store: Store, topic: Topic, key: int, state: State) -> None:
+        self._store, self.topic, self.key = store, topic, key
+        self.number: int = state["number"]
+        self.origin: int = state["origin"]
+        """The offset of the first message that the partition has ever had."""
+        self.siblings: int = state["siblings"]
+        """The number of partitions of each topic when this one was created."""
+        self.begin: int = state["begin"]
+        self.begin_total: int = state["begin_total"]
+        """Each total is the number of payload bytes before the offset of the same name."""
+        self.end = self.next = self.begin
+        self.end_total = self.next_total = self.begin_total
+        self.pending: list[bytes] = []
+        """The accepted messages that no transaction has taken yet."""
+        self.commit: Commit | None = None
+        """The transaction of the last accepted message, on disk."""
+        self.on_stored: Callable[[list[bytes]], object] | None = None
+        self.grown: trio.Event | None = None
+        """If a task waits for the next stored message, the event that wakes it."""
+        self.partition: Partition | None = None
+        self.damaged: dict[int, int] = {}
+        """The offsets at which reads have failed, each with the end of the damage."""
+        self.stored_at = self._oldest_time = -math.inf
 
     @property
-    def cost(self) -> int:
-        """The bytes that the queued messages take from the budget."""
-        return self.size + MESSAGE_OVERHEAD * (self.end - self.begin)
+    def label(self) -> str:
+        """The partition's name in errors and in the log."""
+        return f"partition {self.number} of {self.topic.name!r}"
 
     @property
-    def cost_with_history(self) -> int:
-        """The bytes that the queued messages and the `history` of consumed ones take together."""
-        return self.cost + self._history_cost
+    def size(self) -> int:
+        """The bytes that count against the budget."""
+        return self.next_total - self.begin_total + self._store.overhead * (self.next - self.begin)
 
-    @property
-    def _history_cost(self) -> int:
-        return self._history_bytes + MESSAGE_OVERHEAD * len(self.history or ())
+    def state(self) -> State:
+        """Return what is stored besides the messages."""
+        fields = "number", "siblings", "origin", "begin", "begin_total", "end"
+        state = {name: getattr(self, name) for name in fields} | self.subscribers.state()
+        return {"topic": self.topic.name, "is_viewed": self.topic.is_viewed, **state}
 
-    def storage(self) -> Iterator[MutableSequence[bytes]]:
-        """Yield the containers that hold messages, so that a compaction can reallocate those."""
-        if self._messages:
-            yield self._messages
-        if self.history:
-            yield self.history
+    def take_batches(self, now: float) -> list[Batch]:
+        """Remove the pending messages, and return them in batches of at most about 1 MiB."""
+        messages, self.pending = self.pending, []
+        if (size := self.next_total - self.end_total) <= _BATCH_BYTES:
+            return [(self.next, now, self.next_total, self.key, messages)]
+        batches: list[Batch] = []
+        end, total, step = self.end, self.end_total, max(1, len(messages) * _BATCH_BYTES // size)
+        for start in range(0, len(messages), step):
+            part = messages[start : start + step]
+            end, total = end + len(part), total + sum(map(len, part))
+            batches.append((end, now, total, self.key, part))
+        return batches
 
-    def append(self, batch: Sequence[bytes]) -> int:
-        """Store as many messages as fit, in order, and return their number."""
-        count, budget = len(batch), self._budget
-        size = len(batch[0]) if count == 1 else sum(map(len, batch))
-        cost = size + MESSAGE_OVERHEAD * count
-        if (
-            self.end - self.begin + count > self._messages_max
-            or self.size + size > self._bytes_max
-            or cost > budget.free
-        ):
-            count, size = self._admit(batch)
-            batch, cost = batch[:count], size + MESSAGE_OVERHEAD * count
-        self._messages += map(_memory.on_heap, batch) if budget.prefers_heap else batch
-        self.end += count
-        self.size += size
-        budget.free -= cost
-        budget.until_measurement -= cost
-        if count:
-            if self.history:
-                self._trim_history(self.history)
-            for watcher in self._watchers:
-                watcher(self._messages[-count:])
-        if budget.until_measurement < 0:
-            self.measure()
-        return count
+    def roll_back(self) -> None:
+        """Forget the messages that were accepted, but are not stored."""
+        self.topic.size -= self.size
+        self.pending, self.next, self.next_total = [], self.end, self.end_total
+        self.topic.size += self.size
 
-    def has_space_for(self, message: bytes) -> bool:
-        """Whether a message fits without an eviction or the memory reserve."""
-        size = len(message)
-        return (
-            self.end - self.begin + 1 <= self._messages_max
-            and self.size + size <= self._bytes_max
-            and size + MESSAGE_OVERHEAD <= self._budget.free
-        )
+    def head(self, offset: int) -> Head:
+        """Describe the batch that contains a stored offset."""
+        return self._store.heads(self.key, offset, 1)[0]
 
-    def _admit(self, batch: Sequence[bytes]) -> tuple[int, int]:
-        """Return the number and the bytes of a batch's first messages that fit after evictions."""
-        count = int(min(len(batch), self._messages_max - len(self)))
-        size = sum(map(len, islice(batch, count)))
-        space, free = self._bytes_max - self.size, self._budget.free
-        if size + MESSAGE_OVERHEAD * count > free:
-            free = self.find_memory(0)
-        while size > space or size + MESSAGE_OVERHEAD * count > free:
-            count -= 1
-            size -= len(batch[count])
-        while count < len(batch) and self._make_space(batch[count], count, size):
-            size += len(batch[count])
-            count += 1
-        return count, size
-
-    def _make_space(self, message: bytes, count: int, size: int) -> bool:
-        """Evict subscribers until ``message`` fits behind ``count`` new ones of ``size`` bytes.
-
-        Returns whether it fits. An oversized message is refused without evicting any subscriber.
-        """
-        if len(message) > self._bytes_max:
-            return False
-        bytes_max = self._bytes_max - size - len(message)
-        while len(self) + count >= self._messages_max or self.size > bytes_max:
-            if not self._evict():
-                return False
-        budget, cost = self._budget, len(message) + MESSAGE_OVERHEAD
-        if cost > budget.limit:
-            return False
-        needed = size + MESSAGE_OVERHEAD * count + cost
-        if needed <= budget.free or needed <= self.find_memory(needed):
-            return True
-        budget.refused = cost
-        return False
-
-    def _evict(self) -> bool:
-        """Try to free space in a full log, and return whether to check again. `Queue` does so."""
-        return False
-
-    def read(self, offset: int, count_max: int) -> list[bytes]:
-        """Return at most ``count_max`` messages from ``offset`` on, which stay queued."""
-        if offset < self.begin:
+    def read(self, offset: int, end: int | None = None) -> list[bytes]:
+        """Return some messages from ``offset`` on; none if that one is deleted or damaged."""
+        if not self.begin <= offset < self.end or offset in self.damaged:
             return []
-        start = offset - self._first
-        return self._messages[start : start + count_max]
+        try:
+            return self._store.read(self.key, offset, end or self.end)
+        except DamagedBatch as damage:
+            text = "%s is damaged on the disk: the messages from offset %d to %d are lost"
+            _logger.error(text, self.label, offset, damage.end - 1)  # noqa: TRY400
+            self.damaged[offset] = damage.end
+            return []
 
-    def watch(self, watcher: _Watcher) -> None:
-        """Call ``watcher`` with each batch that is queued from now on."""
-        if watcher not in self._watchers:
-            self._watchers += (watcher,)
+    def total_at(self, offset: int) -> int:
+        """Return the payload bytes before an offset. It may read one batch."""
+        if not self.begin < offset < self.end:
+            return self.begin_total if offset <= self.begin else self.end_total
+        end, _, total = self.head(offset)
+        return total - sum(map(len, self.read(offset, end)))
 
-    def unwatch(self, watcher: _Watcher) -> None:
-        """Stop calling ``watcher``."""
-        self._watchers = tuple([other for other in self._watchers if other != watcher])
+    def first_after(self, time: float, end: int) -> int:
+        """Return the first offset that was stored after ``time``, but at most ``end``."""
+        offsets = range(self.begin, end)
+        return min(end, self.begin + bisect_right(offsets, time, key=lambda at: self.head(at)[1]))
 
-    def _wake_readers(self, _: list[bytes]) -> None:
-        self.unwatch(self._wake_readers)
-        self._appended.unpark_all()
+    def may_have_older(self, time: float) -> bool:
+        """Return `False` if the oldest message is known to have been stored after ``time``."""
+        return self._oldest_time <= time
 
-    async def wait_beyond(self, offset: int) -> None:
-        """Wait until there is a message at ``offset``."""
-        while self.end <= offset:
-            self.watch(self._wake_readers)
-            await self._appended.park()
+    def cut(self, floor: int, size_max: int, before: float = math.inf) -> int:
+        """Delete about ``size_max`` bytes of batches that end by ``floor`` and are old enough.
 
-    def keep_history(self, is_kept: bool) -> None:
-        """Drop the history, and begin a new one if consumed messages are to be kept."""
-        self._budget.free += self._history_cost
-        self.history, self._history_bytes = deque() if is_kept else None, 0
-
-    def _trim_history(self, history: deque[bytes]) -> None:
-        """Drop the oldest consumed messages until the rest fits beside the queued ones."""
-        count_max = self._messages_max - (self.end - self.begin)
-        bytes_max = self._bytes_max - self.size
-        while history and (self._history_bytes > bytes_max or len(history) > count_max):
-            size = len(history.popleft())
-            self._history_bytes -= size
-            self._budget.free += size + MESSAGE_OVERHEAD
-
-    def _restore(self, offset: int) -> None:
-        """Move the consumed messages from ``offset`` on back from the history into the queue."""
-        if self.history and offset < self.begin:
-            count = min(self.begin - offset, len(self.history))
-            restored = [self.history.pop() for _ in range(count)][::-1]
-            self._messages[: self.begin - self._first] = restored
-            size = sum(map(len, restored))
-            self.size += size
-            self._history_bytes -= size
-            self._dropped_bytes -= size
-            self._first = self.begin = self.begin - count
-
-    def _drop_before(self, begin: int) -> None:
-        start, stop = self.begin - self._first, begin - self._first
-        dropped = self._messages[start:stop]
-        size = sum(map(len, dropped))
-        if self.history is not None:
-            self.history += dropped
-            self._history_bytes += size
-        else:
-            self._budget.free += size + MESSAGE_OVERHEAD * len(dropped)
-        self._dropped_bytes += size
-        self.size -= size
-        self.begin = begin
-        if 2 * stop >= len(self._messages):
-            del self._messages[:stop]
-            self._first = begin
-        else:
-            self._messages[start:stop] = [b""] * len(dropped)
+        Returns the bytes that are freed. The store deletes them with the partition's next state.
+        """
+        if floor <= self.begin:
+            return 0
+        size = self.size
+        for end, time, total in self._store.heads(self.key, self.begin, _CUT_BATCHES):
+            self._oldest_time = time
+            if end > floor or time > before or size - self.size >= size_max:
+                break
+            self.begin, self.begin_total = end, total
+        self.topic.size -= size - self.size
+        return size - self.size

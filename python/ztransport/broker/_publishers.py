@@ -1,0 +1,104 @@
+"""Handles the subject ``publish``: confirms each message once it is stored."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+
+import trio
+
+import ztransport as zt
+from ztransport._broker import wire
+from ztransport._broker.layouts import Layouts
+from ztransport.broker._delivery import stopping
+from ztransport.broker._misrouting import Misrouting
+from ztransport.topics import partition_of
+from ztransport.topics._log import Log
+from ztransport.topics._table import Table
+
+
+@contextmanager
+def using(table: Table, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Log]:
+    """Yield the partition that a call selects. If a limit refuses it, the caller gets the error."""
+    try:
+        with table.using(bytes(topic), partition_of(metadata, table.rules.partitions)) as log:
+            yield log
+    except (zt.Overloaded, zt.LimitExceeded) as error:
+        error.passed_on()
+        raise
+
+
+class Publishers:
+    """Accepts messages as requests and on streams."""
+
+    def __init__(self, table: Table, layouts: Layouts, misrouting: Misrouting) -> None:
+        self._table, self._layouts, self._misrouting = table, layouts, misrouting
+        self._topics, self._budget, self._commits = table.topics, table.budget, table.commits
+        self._partitions, self._is_durable = table.rules.partitions, table.store.is_durable
+        self._partitions_check = layouts.partitions_check
+        self._streams: set[trio.CancelScope] = set()
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Refuse all further messages."""
+        self._is_stopped = True
+        for stream in self._streams:
+            stream.cancel()
+
+    def handle_request(self, message: zt.Message) -> bytes | None:
+        """Accept one message. Its reply is its offset."""
+        if self._is_stopped:
+            raise stopping()
+        metadata, payload = message.metadata, message.payload
+        name = metadata.get("topic", b"")
+        if self._partitions_check.refused or wire.GATEWAY_KEY in metadata:
+            self._partitions_check.check(message.peer, metadata)
+        if self._misrouting.readers and message.peer not in self._layouts.unanimous:
+            self._misrouting.check_publish(name, metadata)
+        is_routed = self._partitions > 1 or "partition" in metadata
+        number = partition_of(metadata, self._partitions) if is_routed else 0
+        try:
+            log = self._topics[name].logs[number]
+        except KeyError:
+            with using(self._table, name, metadata) as log:
+                pass
+        if not self._budget.append(log, (payload,), len(payload)):
+            raise self._budget.refusal(log)
+        if not self._is_durable:
+            return wire.OFFSET.pack(log.next - 1)
+        self._commits.next.replies.append((message.defer(), log.next - 1))
+        return None
+
+    async def handle_stream(self, stream: zt.Stream) -> None:
+        """Accept a stream's messages, and acknowledge exactly those that are stored."""
+        if self._is_stopped:
+            raise stopping()
+        self._partitions_check.check_stream(stream)
+        self._misrouting.check_publish(bytes(stream.payload), stream.metadata)
+        with (
+            using(self._table, stream.payload, stream.metadata) as log,
+            trio.CancelScope() as scope,
+        ):
+            self._streams.add(scope)
+            try:
+                await self._append(stream, log)
+            finally:
+                self._streams.remove(scope)
+        if scope.cancelled_caught:
+            raise stopping()
+
+    async def _append(self, stream: zt.Stream, log: Log) -> None:
+        stored, topic, is_direct = 0, bytes(stream.payload), wire.GATEWAY_KEY not in stream.metadata
+        async for batch in stream.batches(hold=True):
+            if self._is_stopped:  # The cancellation misses a task that a batch has already woken.
+                raise stopping()
+            if self._misrouting.readers and (is_direct or not self._layouts.unanimous):
+                self._misrouting.check_publish(topic, stream.metadata)
+            taken = self._budget.append(log, batch, sum(map(len, batch)))
+            if self._is_durable and taken:
+                with trio.CancelScope(shield=True):
+                    await self._commits.next.wait()
+            stored += taken
+            stream.acknowledge(stored)
+            if taken < len(batch):
+                raise self._budget.refusal(log)

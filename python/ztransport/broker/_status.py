@@ -1,0 +1,100 @@
+"""Describes a broker's topics to its operator: the listing, and the samples for the metrics."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final, TypeAlias
+
+import ztransport as zt
+from ztransport._broker import wire
+from ztransport.topics._holds import Name
+from ztransport.topics._log import Log
+from ztransport.topics._table import Table
+
+Sample: TypeAlias = tuple[str, tuple[str, ...], float]
+
+_PAGE_BYTES: Final = 256 << 10
+_LAG_SERIES_MAX: Final = 100
+
+
+def listing(table: Table, message: zt.Message) -> bytes:
+    """Return one page of the partitions of the topic in the payload, or of all topics."""
+    number, _, last = message.metadata.get(wire.AFTER_KEY, b"").partition(b" ")
+    after = last, int(number) if number.isdigit() and len(number) < 10 else -1
+    names = [bytes(message.payload)] if message.payload else sorted(table.topics)
+    logs = (
+        log
+        for name in names
+        if name >= last and name in table.topics
+        for _, log in sorted(table.topics[name].logs.items())
+        if (name, log.number) > after
+    )
+    rows, size, following = [], 0, None
+    for log in logs:
+        rows.append(row := json.dumps(_describe(log, table.rules.now())))
+        if (size := size + len(row)) >= _PAGE_BYTES:
+            following = f"{log.number} {log.topic.name}"
+            break
+    page = json.dumps({"epoch": table.own["epoch"], "next": following})
+    return f'{page[:-1]}, "partitions": [{", ".join(rows)}]}}'.encode()
+
+
+def _describe(log: Log, now: float) -> dict[str, object]:
+    names = [name for name in log.subscribers.names.values() if not name.is_closed]
+    last_use = log.stored_at if log.stored_at > 0 else log.topic.used_at
+    return {
+        "topic": log.topic.name,
+        "partition": log.number,
+        "begin": log.begin,
+        "end": log.end,
+        "bytes": log.size,
+        "unread": log.subscribers.unread(),
+        "views": sum(cursor.name is None for cursor in log.subscribers.cursors),
+        "idle_seconds": round(max(0.0, now - last_use), 3),
+        "subscribers": [_describe_name(log, name) for name in names],
+    }
+
+
+def _describe_name(log: Log, name: Name) -> dict[str, object]:
+    return {
+        "name": name.key,
+        "offset": name.offset,
+        "lag": log.subscribers.lag(name.offset),
+        "lag_bytes": log.end_total - log.total_at(name.offset),
+        "state": "connected" if name.streams else "absent" if name.is_held else "given_up",
+        "declared": name.key in log.topic.declared,
+        "idle_seconds": round(log.subscribers.idle_seconds(name), 3),
+    }
+
+
+def samples(table: Table) -> Iterator[Sample]:
+    """Yield the gauges and counters of the topics for `ztransport.metrics`."""
+    if table.store.failure is not None:
+        return
+    logs, declared = table.logs.values(), table.rules.declared
+    backlogs = [log.subscribers.backlog() for log in logs]
+    absent = {name.key for log in logs for name in log.subscribers.absent()}
+    absent.update(*(names for topic, names in declared.items() if topic not in table.topics))
+    yield "broker_unacknowledged_messages", (), sum(map(_connected_lag, logs))
+    yield "broker_queued_messages", (), sum(count for count, _ in backlogs)
+    yield "broker_queued_bytes", (), sum(size for _, size in backlogs)
+    yield "broker_stored_bytes", (), sum(topic.size for topic in table.topics.values())
+    yield "broker_topics", (), len(table.topics)
+    yield "broker_absent_subscribers", (), len(absent)
+    yield "broker_commit_seconds", (), table.commits.seconds
+    for reason, count in table.rules.given_up.items():
+        yield "broker_places_lost", (reason,), count
+    lags = Counter[tuple[str, str]]()
+    for log in logs:
+        for name in log.subscribers.names.values():
+            if name.is_held or name.streams:
+                lags[log.topic.name, name.key] += log.subscribers.lag(name.offset)
+    for labels, lag in lags.most_common(_LAG_SERIES_MAX):
+        yield "broker_subscriber_lag", labels, lag
+
+
+def _connected_lag(log: Log) -> int:
+    offsets = [cursor.offset for cursor in log.subscribers.cursors if cursor.name]
+    return log.subscribers.lag(min(offsets)) if offsets else log.subscribers.unread()
