@@ -1,10 +1,5 @@
 """Handles the subject ``publish``: confirms each message once it is stored."""
 
-from __future__ import annotations
-
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-
 import trio
 
 import ztransport as zt
@@ -15,17 +10,6 @@ from ztransport.broker._misrouting import Misrouting
 from ztransport.topics import partition_of
 from ztransport.topics._log import Log
 from ztransport.topics._table import Table
-
-
-@contextmanager
-def using(table: Table, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Log]:
-    """Yield the partition that a call selects. If a limit refuses it, the caller gets the error."""
-    try:
-        with table.using(bytes(topic), partition_of(metadata, table.rules.partitions)) as log:
-            yield log
-    except (zt.Overloaded, zt.LimitExceeded) as error:
-        error.passed_on()
-        raise
 
 
 class Publishers:
@@ -40,7 +24,6 @@ class Publishers:
         self._is_stopped = False
 
     def stop(self) -> None:
-        """Refuse all further messages."""
         self._is_stopped = True
         for stream in self._streams:
             stream.cancel()
@@ -60,8 +43,7 @@ class Publishers:
         try:
             log = self._topics[name].logs[number]
         except KeyError:
-            with using(self._table, name, metadata) as log:
-                pass
+            log = self._table.log(name, number)
         if not self._budget.append(log, (payload,), len(payload)):
             raise self._budget.refusal(log)
         if not self._is_durable:
@@ -75,10 +57,8 @@ class Publishers:
             raise stopping()
         self._partitions_check.check_stream(stream)
         self._misrouting.check_publish(bytes(stream.payload), stream.metadata)
-        with (
-            using(self._table, stream.payload, stream.metadata) as log,
-            trio.CancelScope() as scope,
-        ):
+        number = partition_of(stream.metadata, self._partitions)
+        with self._table.using(bytes(stream.payload), number) as log, trio.CancelScope() as scope:
             self._streams.add(scope)
             try:
                 await self._append(stream, log)

@@ -1,19 +1,15 @@
 """Describes a broker's topics to its operator: the listing, and the samples for the metrics."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 import ztransport as zt
 from ztransport._broker import wire
-from ztransport.topics._holds import Name
+from ztransport._broker.layouts import Layouts
 from ztransport.topics._log import Log
 from ztransport.topics._table import Table
-
-Sample: TypeAlias = tuple[str, tuple[str, ...], float]
 
 _PAGE_BYTES: Final = 256 << 10
 _LAG_SERIES_MAX: Final = 100
@@ -24,26 +20,32 @@ def listing(table: Table, message: zt.Message) -> bytes:
     number, _, last = message.metadata.get(wire.AFTER_KEY, b"").partition(b" ")
     after = last, int(number) if number.isdigit() and len(number) < 10 else -1
     names = [bytes(message.payload)] if message.payload else sorted(table.topics)
-    logs = (
-        log
-        for name in names
-        if name >= last and name in table.topics
-        for _, log in sorted(table.topics[name].logs.items())
-        if (name, log.number) > after
-    )
+    topics = (table.topics[name] for name in names if name >= last and name in table.topics)
     rows, size, following = [], 0, None
-    for log in logs:
-        rows.append(row := json.dumps(_describe(log, table.rules.now())))
-        if (size := size + len(row)) >= _PAGE_BYTES:
-            following = f"{log.number} {log.topic.name}"
-            break
+    for log in (topic.logs[number] for topic in topics for number in sorted(topic.logs)):
+        if (log.topic.name.encode(), log.number) > after:
+            rows.append(row := json.dumps(_describe(log, table.rules.now())))
+            if (size := size + len(row)) >= _PAGE_BYTES:
+                following = f"{log.number} {log.topic.name}"
+                break
     page = json.dumps({"epoch": table.own["epoch"], "next": following})
     return f'{page[:-1]}, "partitions": [{", ".join(rows)}]}}'.encode()
 
 
 def _describe(log: Log, now: float) -> dict[str, object]:
-    names = [name for name in log.subscribers.names.values() if not name.is_closed]
-    last_use = log.stored_at if log.stored_at > 0 else log.topic.used_at
+    subscribers = [
+        {
+            "name": name.key,
+            "offset": name.offset,
+            "lag": log.subscribers.lag(name.offset),
+            "lag_bytes": log.subscribers.lag_bytes(name.offset),
+            "state": "connected" if name.streams else "absent" if name.is_held else "given_up",
+            "declared": name.key in log.topic.declared,
+            "idle_seconds": round(log.subscribers.idle_seconds(name), 3),
+        }
+        for name in log.subscribers.names.values()
+        if not name.is_closed
+    ]
     return {
         "topic": log.topic.name,
         "partition": log.number,
@@ -52,24 +54,12 @@ def _describe(log: Log, now: float) -> dict[str, object]:
         "bytes": log.size,
         "unread": log.subscribers.unread(),
         "views": sum(cursor.name is None for cursor in log.subscribers.cursors),
-        "idle_seconds": round(max(0.0, now - last_use), 3),
-        "subscribers": [_describe_name(log, name) for name in names],
+        "idle_seconds": round(max(0.0, now - (log.stored_at or log.topic.used_at)), 3),
+        "subscribers": subscribers,
     }
 
 
-def _describe_name(log: Log, name: Name) -> dict[str, object]:
-    return {
-        "name": name.key,
-        "offset": name.offset,
-        "lag": log.subscribers.lag(name.offset),
-        "lag_bytes": log.end_total - log.total_at(name.offset),
-        "state": "connected" if name.streams else "absent" if name.is_held else "given_up",
-        "declared": name.key in log.topic.declared,
-        "idle_seconds": round(log.subscribers.idle_seconds(name), 3),
-    }
-
-
-def samples(table: Table) -> Iterator[Sample]:
+def samples(table: Table, layouts: Layouts) -> Iterator[tuple[str, tuple[str, ...], float]]:
     """Yield the gauges and counters of the topics for `ztransport.metrics`."""
     if table.store.failure is not None:
         return
@@ -83,6 +73,7 @@ def samples(table: Table) -> Iterator[Sample]:
     yield "broker_stored_bytes", (), sum(topic.size for topic in table.topics.values())
     yield "broker_topics", (), len(table.topics)
     yield "broker_absent_subscribers", (), len(absent)
+    yield "broker_disagreeing_gateways", (), layouts.count_disagreeing()
     yield "broker_commit_seconds", (), table.commits.seconds
     for reason, count in table.rules.given_up.items():
         yield "broker_places_lost", (reason,), count

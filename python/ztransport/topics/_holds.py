@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
 import ztransport as zt
+from ztransport.topics._commits import Commits
+from ztransport.topics._log import Log
+from ztransport.topics._rules import Rules
 
 if TYPE_CHECKING:
-    from ztransport.topics._commits import Commits
-    from ztransport.topics._log import Log
-    from ztransport.topics._rules import Rules
     from ztransport.topics._subscribers import Cursor
 
 _STALL_SECONDS: Final = 5.0
@@ -28,20 +28,15 @@ class Name:
     """A subscriber's name in one partition."""
 
     key: str
-    offset: int
-    """The committed offset, which only rises. Below the partition's begin, it records a loss."""
-    reported: int | None = None
-    """The offset up to which the name has been told of its losses."""
+    offset: int  # It only rises. Below the partition's begin, it is the whole record of a loss.
+    reported: int | None = None  # The offset up to which the name has been told of its losses.
     ceiling: int | None = None
     """The partition's end at the broker's first start after the name's last stream. A position
     beyond it is not from this store's past, so the store must have been restored from a backup.
     """
-    has_read: bool = True
-    """False for a declared name that has never subscribed to this partition."""
-    is_held: bool = True
-    """Whether messages wait for the name. If not, it has been given up, or has unsubscribed."""
-    is_closed: bool = False
-    """Whether the name has unsubscribed, so that its offset only marks what it has had."""
+    has_read: bool = True  # False for a declared name that has never subscribed here.
+    is_held: bool = True  # False if it has been given up, or has unsubscribed.
+    is_closed: bool = False  # It has unsubscribed, so its offset only marks what it has had.
     streams: int = 0
     known_since: float = 0.0
     left_at: float = 0.0
@@ -54,34 +49,33 @@ class Holds:
         self.log, self.rules, self.commits = log, rules, commits
         self.names: dict[str, Name] = {}
         self.cursors: set[Cursor] = set()
-        self.consumed = consumed
-        """The highest offset that any name has acknowledged. Later messages wait for anybody."""
-        self._counted = log.begin, log.begin_total
-        """A recent `committed` offset that is not too high, and the payload bytes before it."""
+        self.consumed = (
+            consumed  # The highest acknowledged offset. Later messages wait for anybody.
+        )
+        self._counted = log.begin, log.begin_total  # A recent `committed` offset, and its total.
 
     def add(self, name: Name) -> Name:
-        """Add a name, or replace one that has unsubscribed."""
         self.names[name.key] = name
         name.known_since = name.left_at = self.rules.now()
         self.log.topic.holders += name.is_held
         return name
 
     def set_held(self, name: Name, is_held: bool) -> None:
-        """Set whether messages wait for a name."""
         self.log.topic.holders += is_held - name.is_held
         name.is_held = is_held
+        self.commits.save(self.log)
 
     def held(self) -> list[Name]:
-        """Return the names for which messages wait."""
         return [name for name in self.names.values() if name.is_held]
 
     def absent(self) -> list[Name]:
-        """Return the names for which messages wait, but that have no stream."""
         return [name for name in self.held() if not name.streams]
 
     def lag(self, offset: int) -> int:
-        """Return the number of stored messages from an offset on."""
         return self.log.end - max(self.log.begin, offset)
+
+    def lag_bytes(self, offset: int) -> int:
+        return self.log.end_total - self.log.total_at(offset)
 
     def unread(self) -> int:
         """Return the number of messages that wait although no name has acknowledged them."""
@@ -89,15 +83,12 @@ class Holds:
 
     def committed(self) -> int:
         """Return the first offset that some name, or anybody, has yet to acknowledge."""
-        offsets = [self.log.end - self.unread(), *(name.offset for name in self.held())]
-        return max(self.log.begin, min(offsets))
+        return self.log.end - max([self.unread(), *(self.lag(name.offset) for name in self.held())])
 
     def needs(self) -> list[tuple[int, Name]]:
         """Return the offsets that names hold. A stream that reads its past again holds that too."""
         needs = [(name.offset, name) for name in self.names.values()]
-        needs += [
-            (cursor.offset, self.names[cursor.name]) for cursor in self.cursors if cursor.name
-        ]
+        needs += [(one.offset, self.names[one.name]) for one in self.cursors if one.name]
         return [(max(self.log.begin, offset), name) for offset, name in needs if name.is_held]
 
     def floor(self) -> int:
@@ -112,49 +103,45 @@ class Holds:
 
     def count_within_limits(self, batch: Sequence[bytes]) -> int:
         """Return how many messages the queue's limits admit, giving up on idle names if needed."""
-        log, (offset, total) = self.log, self._counted
-        count_max, size_max = self.rules.queue_messages_max, self.rules.queue_bytes_max
-        size = log.next_total - total + sum(map(len, batch))
-        if log.next - offset + len(batch) <= count_max and size <= size_max:
-            return len(batch)
         sizes = list(accumulate(map(len, batch)))
-        possible = min(count_max, bisect_right(sizes, size_max))
-        while True:
-            count, size = self.backlog()
-            fitting = int(max(0, min(count_max - count, bisect_right(sizes, size_max - size))))
-            if fitting == possible or not self.give_up_at(self._counted[0]):
-                return fitting
+
+        def fitting(count: int, size: int) -> int:
+            by_size = bisect_right(sizes, self.rules.queue_bytes_max - size)
+            return int(max(0, min(self.rules.queue_messages_max - count, by_size)))
+
+        possible = fitting(0, 0)
+        count = fitting(self.log.next - self._counted[0], self.log.next_total - self._counted[1])
+        while count < possible and (count := fitting(*self.backlog())) < possible:
+            if not self.give_up_at(self._counted[0], "queue_full"):
+                break
+        return count
 
     def hold_again(self, name: Name) -> None:
         """Let messages wait for a name that is here, once its backlog is within the limits."""
-        log, rules = self.log, self.rules
-        if not name.is_held:
-            if self.lag(name.offset) > rules.queue_messages_max:
-                return
-            is_large = log.end_total - log.begin_total > rules.queue_bytes_max
-            if is_large and log.end_total - log.total_at(name.offset) > rules.queue_bytes_max:
-                return
+        log, size_max = self.log, self.rules.queue_bytes_max
+        may_hold = not name.is_held and self.lag(name.offset) <= self.rules.queue_messages_max
+        if may_hold and (log.size <= size_max or self.lag_bytes(name.offset) <= size_max):
             self.set_held(name, True)
-            self.commits.save(log)
-        self._counted = log.begin, log.begin_total
+        if name.is_held:
+            self._counted = log.begin, log.begin_total
 
     def make_way_for_name(self) -> None:
         """Bound the absent names. Raises `Overloaded` rather than forget one that is held."""
-        if len(self.names) < (limit := self.rules.subscriptions_max):
+        away = [name for name in self.names.values() if not name.streams]
+        if len(away) < (limit := self.rules.subscriptions_max):
             return
-        if len(absent := self.absent()) >= limit and not self._give_up_idle(absent):
+        if len(self.absent()) >= limit and not self._give_up_idle(
+            self.absent(), "subscriptions_max"
+        ):
             raise zt.Overloaded(
                 f"{self.log.label} keeps messages for {limit} absent subscribers:"
                 " subscriptions_max. Keep a subscriber's name across restarts, or set"
                 " --subscriber-grace; `ztransport topics` lists and forgets names"
-            )
-        away = [name for name in self.names.values() if not name.streams]
-        if len(away) >= limit:
-            spare = (name for name in away if not name.is_held)
-            oldest = min(spare, key=lambda name: (not name.is_closed, name.left_at))
-            del self.names[oldest.key]
-            if not any(oldest.key in log.subscribers.names for log in self.log.topic.logs.values()):
-                self.log.topic.acknowledged_at.pop(oldest.key, None)
+            ).passed_on()
+        key = min(away, key=lambda name: (name.is_held, not name.is_closed, name.left_at)).key
+        del self.names[key]
+        if not any(key in log.subscribers.names for log in self.log.topic.logs.values()):
+            self.log.topic.acknowledged_at.pop(key, None)
 
     def idle_seconds(self, name: Name) -> float:
         """Return for how long a name has acknowledged nothing, in any partition of the topic."""
@@ -162,31 +149,24 @@ class Holds:
         acknowledged_at = self.log.topic.acknowledged_at.get(name.key, 0) if name.has_read else 0
         return self.rules.now() - max(name.known_since, acknowledged_at)
 
-    def give_up_at(self, floor: int) -> bool:
+    def give_up_at(self, floor: int, reason: str) -> bool:
         """Give up on one name that holds the offset ``floor``, if its hold is over."""
-        if floor == self.log.end:
-            return False
-        last = [name for offset, name in self.needs() if offset <= floor]
-        return self._give_up_idle(last, floor)
+        last = [name for offset, name in self.needs() if offset <= floor < self.log.end]
+        return self._give_up_idle(last, reason, floor)
 
-    def _give_up_idle(self, names: Iterable[Name], needed: int | None = None) -> bool:
+    def _give_up_idle(self, names: list[Name], reason: str, needed: int | None = None) -> bool:
         for name in names:
             hold = self.rules.hold if name.has_read else self.rules.first_hold
             seconds = hold + _STALL_SECONDS * bool(name.streams)
             if (hold and self._is_exempt(name)) or self.idle_seconds(name) < seconds:
                 continue
             # A name is not idle while there is nothing to read.
-            if (
-                needed is None
-                or not seconds
-                or self.log.head(needed)[1] + seconds <= self.rules.now()
-            ):
-                self._give_up(name, "queue_full", "--subscriber-hold is over, and space is needed")
+            if needed is None or self.log.time_at(needed) + seconds <= self.rules.now():
+                self._give_up(name, reason, "--subscriber-hold is over, and space is needed")
                 return True
         return False
 
     def end_grace(self) -> None:
-        """Give up on the names that have been absent for ``subscriber_grace``."""
         for name in self.absent():
             if name.left_at + self.rules.grace <= self.rules.now() and not self._is_exempt(name):
                 self._give_up(name, "subscriber_grace", "it has been absent for --subscriber-grace")
@@ -197,5 +177,4 @@ class Holds:
     def _give_up(self, name: Name, reason: str, cause: str) -> None:
         self.set_held(name, False)
         self.rules.given_up[reason] += 1
-        self.commits.save(self.log)
         _logger.warning("%s no longer waits for %r: %s", self.log.label, name.key, cause)

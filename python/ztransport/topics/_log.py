@@ -9,17 +9,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from ztransport.topics._store import Batch, DamagedBatch, Head, State, Store
+from ztransport.topics._store import Batch, Head, State, Store
 
 if TYPE_CHECKING:
-    import trio
-
     from ztransport.topics._commits import Commit
-    from ztransport.topics._partition import Partition
     from ztransport.topics._subscribers import Subscribers
 
 _BATCH_BYTES: Final = 1 << 20
-_CUT_BATCHES: Final = 512
+_STORED: Final = ("number", "siblings", "origin", "begin", "begin_total", "end")
 
 _logger = logging.getLogger("ztransport.broker")
 
@@ -32,13 +29,10 @@ class Topic:
     declared: tuple[str, ...]
     used_at: float
     logs: dict[int, Log] = field(default_factory=dict)
-    size: int = 0
-    """The bytes that count against the budget."""
+    acknowledged_at: dict[str, float] = field(default_factory=dict)  # By name, in any partition.
+    size: int = 0  # The bytes that count against the budget.
     users: int = 0
-    holders: int = 0
-    """The number of committed offsets, in all partitions, for which messages wait."""
-    acknowledged_at: dict[str, float] = field(default_factory=dict)
-    """When each name has last acknowledged a message in any partition."""
+    holders: int = 0  # The number of committed offsets for which messages wait.
     is_viewed: bool = False
     is_half_full: bool = False
 
@@ -49,38 +43,28 @@ class Topic:
 
 
 class Log:
-    """The offsets from `begin` up to `end` are stored, and those up to `next` await a commit."""
+    """The offsets from `begin` up to `end` are stored, and those up to `next` await a commit.
+
+    Each *total* is the number of payload bytes before the offset of the same name.
+    """
 
     subscribers: Subscribers
+    commit: Commit | None = None  # The transaction of the last accepted message.
 
-    def __init__(self, store: Store, topic: Topic, key: int, state: State) -> None:
+    def __init__(self, store: Store, topic: Topic, key: int, state: State, last: list[Head]):
         self._store, self.topic, self.key = store, topic, key
         self.number: int = state["number"]
-        self.origin: int = state["origin"]
-        """The offset of the first message that the partition has ever had."""
-        self.siblings: int = state["siblings"]
-        """The number of partitions of each topic when this one was created."""
+        self.label = f"partition {self.number} of {topic.name!r}"
+        self.siblings: int = state["siblings"]  # The number of partitions at this one's creation.
+        self.origin: int = state["origin"]  # The offset of the partition's first message ever.
         self.begin: int = state["begin"]
         self.begin_total: int = state["begin_total"]
-        """Each total is the number of payload bytes before the offset of the same name."""
-        self.end = self.next = self.begin
-        self.end_total = self.next_total = self.begin_total
-        self.pending: list[bytes] = []
-        """The accepted messages that no transaction has taken yet."""
-        self.commit: Commit | None = None
-        """The transaction of the last accepted message, on disk."""
-        self.on_stored: Callable[[list[bytes]], object] | None = None
-        self.grown: trio.Event | None = None
-        """If a task waits for the next stored message, the event that wakes it."""
-        self.partition: Partition | None = None
-        self.damaged: dict[int, int] = {}
-        """The offsets at which reads have failed, each with the end of the damage."""
-        self.stored_at = self._oldest_time = -math.inf
-
-    @property
-    def label(self) -> str:
-        """The partition's name in errors and in the log."""
-        return f"partition {self.number} of {self.topic.name!r}"
+        self.end, self.stored_at, self.end_total = [*last, (self.begin, 0, self.begin_total)][0]
+        self.next, self.next_total = self.end, self.end_total
+        self.pending: list[bytes] = []  # The accepted messages that no transaction has taken yet.
+        self.watchers: set[Callable[[list[bytes]], object]] = set()  # They get each stored batch.
+        self.damaged: dict[int, int] = {}  # Where reads have failed, and where that damage ends.
+        self.oldest_time = -math.inf  # No message that is kept is older.
 
     @property
     def size(self) -> int:
@@ -88,9 +72,7 @@ class Log:
         return self.next_total - self.begin_total + self._store.overhead * (self.next - self.begin)
 
     def state(self) -> State:
-        """Return what is stored besides the messages."""
-        fields = "number", "siblings", "origin", "begin", "begin_total", "end"
-        state = {name: getattr(self, name) for name in fields} | self.subscribers.state()
+        state = {name: getattr(self, name) for name in _STORED} | self.subscribers.state()
         return {"topic": self.topic.name, "is_viewed": self.topic.is_viewed, **state}
 
     def take_batches(self, now: float) -> list[Batch]:
@@ -112,48 +94,34 @@ class Log:
         self.pending, self.next, self.next_total = [], self.end, self.end_total
         self.topic.size += self.size
 
-    def head(self, offset: int) -> Head:
-        """Describe the batch that contains a stored offset."""
-        return self._store.heads(self.key, offset, 1)[0]
-
     def read(self, offset: int, end: int | None = None) -> list[bytes]:
         """Return some messages from ``offset`` on; none if that one is deleted or damaged."""
         if not self.begin <= offset < self.end or offset in self.damaged:
             return []
-        try:
-            return self._store.read(self.key, offset, end or self.end)
-        except DamagedBatch as damage:
-            text = "%s is damaged on the disk: the messages from offset %d to %d are lost"
-            _logger.error(text, self.label, offset, damage.end - 1)  # noqa: TRY400
-            self.damaged[offset] = damage.end
-            return []
+        if isinstance(found := self._store.read(self.key, offset, end or self.end), list):
+            return found
+        _logger.error("%s is damaged: offsets %d to %d are lost", self.label, offset, found - 1)
+        self.damaged[offset] = found
+        return []
+
+    def time_at(self, offset: int) -> float:
+        return self._store.heads(self.key, offset, 1)[0][1]
 
     def total_at(self, offset: int) -> int:
-        """Return the payload bytes before an offset. It may read one batch."""
         if not self.begin < offset < self.end:
             return self.begin_total if offset <= self.begin else self.end_total
-        end, _, total = self.head(offset)
+        ((end, _, total),) = self._store.heads(self.key, offset, 1)
         return total - sum(map(len, self.read(offset, end)))
 
     def first_after(self, time: float, end: int) -> int:
         """Return the first offset that was stored after ``time``, but at most ``end``."""
-        offsets = range(self.begin, end)
-        return min(end, self.begin + bisect_right(offsets, time, key=lambda at: self.head(at)[1]))
+        return min(end, self.begin + bisect_right(range(self.begin, end), time, key=self.time_at))
 
-    def may_have_older(self, time: float) -> bool:
-        """Return `False` if the oldest message is known to have been stored after ``time``."""
-        return self._oldest_time <= time
-
-    def cut(self, floor: int, size_max: int, before: float = math.inf) -> int:
-        """Delete about ``size_max`` bytes of batches that end by ``floor`` and are old enough.
-
-        Returns the bytes that are freed. The store deletes them with the partition's next state.
-        """
-        if floor <= self.begin:
-            return 0
+    def cut(self, floor: int, size_max: int, before: float) -> int:
+        """Delete about ``size_max`` bytes of old batches that end by ``floor``; return how many."""
         size = self.size
-        for end, time, total in self._store.heads(self.key, self.begin, _CUT_BATCHES):
-            self._oldest_time = time
+        for end, time, total in self._store.heads(self.key, self.begin, 512):
+            self.oldest_time = time
             if end > floor or time > before or size - self.size >= size_max:
                 break
             self.begin, self.begin_total = end, total
