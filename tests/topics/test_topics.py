@@ -1,125 +1,81 @@
-"""A partition's queue, checked against a model under random operations."""
+"""A partition, checked against a model under random operations, and its public interface."""
 
-from __future__ import annotations
-
-import sys
-from contextlib import ExitStack
-from typing import Any
+import random
 
 import pytest
 import trio
 import trio.testing
-from hypothesis import given
-from hypothesis import strategies as st
 
-from ztransport.topics import Partition, Subscription
-from ztransport.topics._partition import queue_of
-
-MESSAGES_MAX, BYTES_MAX, SUBSCRIPTIONS_MAX = 7, 40, 3
-
-BATCHES = st.lists(st.integers(0, 12).map(bytes), max_size=9)
-STEPS = st.lists(
-    st.one_of(
-        st.tuples(st.just("append"), BATCHES),
-        st.tuples(st.just("append_one"), st.integers(0, 12).map(bytes)),
-        st.tuples(st.just("subscribe"), st.none()),
-        st.tuples(st.just("leave"), st.integers(0, 2)),
-        st.tuples(st.just("acknowledge"), st.tuples(st.integers(0, 2), st.integers(0, 9))),
-    ),
-    max_size=40,
-)
-
-
-class Model:
-    """Records every accepted message, and each present subscriber's acknowledged offset."""
-
-    def __init__(self) -> None:
-        self.partition = Partition(MESSAGES_MAX, BYTES_MAX, SUBSCRIPTIONS_MAX)
-        self.taken: list[bytes] = []
-        self.present: list[tuple[ExitStack, Subscription]] = []
-
-    def append(self, batch: list[bytes]) -> None:
-        kept = self.taken[self.partition.begin :]
-        fitting = [
-            count
-            for count in range(len(batch) + 1)
-            if len(kept) + count <= MESSAGES_MAX
-            and sum(map(len, kept + batch[:count])) <= BYTES_MAX
-        ]
-        assert self.partition.append(batch) == max(fitting)
-        self.taken += batch[: max(fitting)]
-
-    def append_one(self, message: bytes) -> None:
-        queued = [*self.taken[self.partition.begin :], message]
-        fits = len(queued) <= MESSAGES_MAX and sum(map(len, queued)) <= BYTES_MAX
-        assert queue_of(self.partition).has_space_for(message) == fits
-        if fits:
-            assert self.partition.append([message]) == 1
-            self.taken.append(message)
-
-    def subscribe(self, _: None) -> None:
-        if len(self.present) < SUBSCRIPTIONS_MAX:
-            stack = ExitStack()
-            subscription = stack.enter_context(self.partition.subscribe())
-            assert subscription.offset == self.partition.begin
-            self.present.append((stack, subscription))
-
-    def leave(self, index: int) -> None:
-        if index < len(self.present):
-            self.present.pop(index)[0].close()
-
-    def acknowledge(self, which: tuple[int, int]) -> None:
-        index, more = which
-        if index < len(self.present):
-            subscription = self.present[index][1]
-            offset = min(subscription.offset + more, self.partition.end)
-            self.partition.acknowledge(subscription, offset)
+import ztransport as zt
+from tests.support import roles
+from tests.support.partitions import consume, fill
+from ztransport.broker import open_broker
+from ztransport.topics import Topics
 
 
 @pytest.mark.slow
-@given(STEPS)
-def test_a_partition_keeps_exactly_the_unacknowledged_messages_within_its_limits(
-    steps: list[tuple[str, Any]],
-) -> None:
-    model = Model()
-    partition = model.partition
-    for name, argument in steps:
-        before = partition.begin
-        getattr(model, name)(argument)
-        assert partition.end == len(model.taken)
-        assert partition.read(partition.begin, 99) == model.taken[partition.begin :]
-        offsets = [subscription.offset for _, subscription in model.present]
-        assert partition.begin == min(offsets, default=partition.begin) >= before
-        assert len(partition) <= MESSAGES_MAX
-        assert sum(map(len, model.taken[partition.begin :])) <= BYTES_MAX
+@pytest.mark.parametrize("seed", range(3))
+def test_a_partition_keeps_all_that_a_name_lacks_and_admits_exactly_its_limits(opened, seed):
+    chance, taken, offsets, consumed = random.Random(seed), [], {}, 0
+    settings = {"queue_messages_max": 7, "queue_bytes_max": 40, "bytes_max": 20_000, "retention": 0}
+    topics = opened(**settings)
+    for _ in range(300):
+        partition, name = topics.partition(b"t", {}), chance.choice("abc")
+        floor = min([consumed, *offsets.values()])
+        assert partition.read(floor, 99) == taken[floor:]
+        assert partition.end == len(taken)
+        if (step := chance.random()) < 0.5:
+            batch = [chance.randbytes(chance.randrange(12)) for _ in range(chance.randrange(9))]
+            queues = [taken[floor:] + batch[:count] for count in range(len(batch) + 1)]
+            fitting = sum(len(one) <= 7 and sum(map(len, one)) <= 40 for one in queues) - 1
+            assert partition.append(batch) == fitting
+            taken += batch[:fitting]
+        elif step < 0.95:
+            count, leaves = chance.randrange(9), step > 0.85
+            start = offsets.get(name, consumed)
+            assert consume(partition, name, count, leaves=leaves) == start
+            offsets[name] = min(start + count, len(taken))
+            consumed = max(consumed, offsets.pop(name) if leaves else offsets[name])
+        elif opened.directory:
+            topics = opened(**settings)
 
 
-async def test_a_message_larger_than_the_whole_queue_does_not_make_the_queue_full() -> None:
-    partition = Partition(MESSAGES_MAX, BYTES_MAX, SUBSCRIPTIONS_MAX)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(partition.wait_full)
-        await trio.testing.wait_all_tasks_blocked()
-        assert partition.append([b"x", bytes(BYTES_MAX + 1)]) == 1
-        await trio.testing.wait_all_tasks_blocked()
-        assert nursery.child_tasks
-        assert partition.append([bytes(BYTES_MAX)]) == 0
+def test_a_large_batch_is_split_and_reads_back_from_any_offset(opened):
+    partition, batch = opened().partition(b"t", {}), [bytes([n]) * 300_000 for n in range(9)]
+    assert partition.append([*batch, b""]) == 10
+    assert [partition.read(offset, 2) for offset in (0, 4, 8, 10)] == [
+        *(batch[:2], batch[4:6], [batch[8], b""], [])
+    ]
 
 
-def test_acknowledged_messages_are_freed_at_once_but_the_queue_is_shifted_only_rarely() -> None:
-    partition, message = Partition(1_024, 1 << 20, 1), bytes(100)
-    partition.append([message] * 1_024)
-    references, sizes = sys.getrefcount(message), set()
+@pytest.mark.parametrize(("seconds", "start"), [(3_599, 0), (3_601, 1), (7_201, 2)])
+def test_a_new_name_gets_what_is_recent_or_unacknowledged(opened, seconds, start):
+    partition = opened(retention=3_600).partition(b"t", {})
+    partition.append([b"old"])
+    opened.seconds = 3_000
+    partition.append([b"recent", b"unread"])
+    consume(partition, "billing", 2)
+    opened.seconds = seconds
+    assert consume(partition, "mailer") == start
+
+
+def test_a_subscriber_without_a_name_consumes_and_leaves_no_offset(opened):
+    partition = opened(queue_messages_max=2).partition(b"t", {})
+    assert fill(partition) == 2
     with partition.subscribe() as subscription:
-        for offset in range(1, 1_025):
-            partition.acknowledge(subscription, offset)
-            assert sys.getrefcount(message) == references - offset
-            assert partition.read(offset - 1, 1) == []
-            sizes.add(len(queue_of(partition)._messages))
-    assert len(sizes) <= 12
+        assert (subscription.offset, partition.subscribers_count) == (0, 1)
+        partition.acknowledge(subscription, 1)
+    assert (partition.absent_count, fill(partition)) == (0, 1)
 
 
-async def test_wait_beyond_returns_once_its_offset_is_queued() -> None:
-    partition = Partition(MESSAGES_MAX, BYTES_MAX, SUBSCRIPTIONS_MAX)
+def test_a_name_is_refused_while_it_is_in_use(opened):
+    partition = opened().partition(b"t", {})
+    with partition.subscribe("a"), pytest.raises(zt.Rejected, match="already reads"):
+        consume(partition, "a")
+
+
+async def test_wait_beyond_returns_once_its_offset_is_stored(opened):
+    partition = opened().partition(b"t", {})
     async with trio.open_nursery() as nursery:
         for offset in range(3):
             nursery.start_soon(partition.wait_beyond, offset)
@@ -129,41 +85,60 @@ async def test_wait_beyond_returns_once_its_offset_is_queued() -> None:
             partition.append([b"x"])
 
 
-def test_a_bound_may_be_written_as_a_float() -> None:
-    bound: Any = 1e1
-    partition = Partition(bound, BYTES_MAX, SUBSCRIPTIONS_MAX)
+async def test_a_message_on_disk_is_readable_only_once_it_is_stored(tmp_path):
+    async with roles.broker(Topics(tmp_path)) as broker:
+        partition = broker.topics.partition(b"t", {})
+        partition.append([b"tea"])
+        assert (partition.end, partition.read(0, 1)) == (1, [])
+        await broker.topics.partition(b"t", {}).stored()
+        assert partition.read(0, 1) == [b"tea"]
+
+
+def test_a_bound_may_be_written_as_a_float():
+    partition = Topics(None, queue_messages_max=1e1, bytes_max=1e6).partition(b"t", {})
     assert [partition.append([b""] * 6) for _ in range(3)] == [6, 4, 0]
 
 
-def full_for_absent_subscribers(messages_max, bytes_max):
-    """Return a queue of 4 messages of 10 bytes, kept only for subscribers at offsets 0 and 2."""
-    partition = Partition(messages_max, bytes_max, SUBSCRIPTIONS_MAX)
-    with (
-        partition.subscribe() as present,
-        partition.subscribe("behind"),
-        partition.subscribe("ahead") as ahead,
-    ):
-        assert partition.append(4 * [bytes(10)]) == 4
-        partition.acknowledge(ahead, 2)
-        partition.acknowledge(present, 4)
-    return partition
+def test_the_error_for_a_missing_store_shows_both_cures():
+    cures = r'Topics\("DIRECTORY"\).*Topics\(None\)'
+    with pytest.raises(TypeError, match=cures):
+        Topics(partitions=2)
+    with pytest.raises(TypeError, match=cures):
+        open_broker(None, cluster="c", node_id="b", tls=None)
+    with pytest.raises(zt.ConfigurationError, match=cures):
+        Topics("")
 
 
-@pytest.mark.parametrize("limits", [(4, 1_000), (1_000, 40)], ids=["messages", "bytes"])
-@pytest.mark.parametrize(
-    ("offered", "queued", "absent"), [(0, 0, 2), (1, 1, 1), (2, 2, 1), (3, 3, 0), (5, 4, 0)]
-)
-async def test_a_full_queue_gives_up_only_the_places_whose_space_it_needs(
-    limits, offered, queued, absent
-):
-    partition = full_for_absent_subscribers(*limits)
-    assert partition.append(offered * [bytes(10)]) == queued
-    assert partition.absent_count == absent
+def test_a_removed_partition_accepts_no_message_and_its_offsets_are_not_used_again(opened):
+    topics = opened(topics_max=1)
+    with topics.using(b"a", {}) as removed:
+        removed.append([b"1", b"2"])
+        with pytest.raises(zt.LimitExceeded, match="topics_max"):
+            topics.partition(b"b", {})
+        consume(removed, "only")
+    with topics.using(b"b", {}) as partition:
+        assert partition.end == 2
+    with pytest.raises(zt.Closed, match="is removed"):
+        removed.append([b"3"])
 
 
-@pytest.mark.parametrize(
-    ("size", "queued", "absent"), [(20, 1, 1), (21, 1, 0), (40, 1, 0), (41, 0, 2)]
-)
-async def test_a_message_costs_places_only_if_it_fits_into_the_empty_queue(size, queued, absent):
-    partition = full_for_absent_subscribers(1_000, 40)
-    assert (partition.append([bytes(size)]), partition.absent_count) == (queued, absent)
+@pytest.mark.parametrize(("unread", "names"), [(1, ""), (1, "a"), (0, "ab")])
+def test_topics_max_forgets_no_backlog_and_no_second_name(opened, unread, names):
+    topics = opened(topics_max=1)
+    with topics.using(b"kept", {}) as partition:
+        for name in names:
+            consume(partition, name)
+        fill(partition, count=unread)
+    with pytest.raises(zt.LimitExceeded, match="topics_max"):
+        topics.partition(b"new", {})
+
+
+def test_absent_names_are_bounded_and_none_is_forgotten(opened):
+    partition = opened(subscriptions_max=3).partition(b"t", {})
+    for number in range(9):
+        consume(partition, f"once-{number}", leaves=True)
+    for name in "abc":
+        consume(partition, name)
+    with pytest.raises(zt.Overloaded, match="3 absent subscribers"):
+        consume(partition, "d")
+    assert sorted(partition._log.subscribers.names) == ["a", "b", "c"]
