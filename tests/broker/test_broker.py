@@ -81,7 +81,7 @@ async def test_a_publish_request_is_routed_alike_to_a_new_and_to_an_existing_top
         assert topics.partition(b"t", route).read(0, 9) == [b"m", b"m"]
 
 
-async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() -> None:
+async def test_a_message_is_released_once_every_subscriber_has_acknowledged_it() -> None:
     topics = Topics(None)
     partition = topics.partition(b"jobs", {})
     async with roles.served(topics) as (_, peer):
@@ -94,12 +94,11 @@ async def test_a_message_is_deleted_once_every_subscriber_has_acknowledged_it() 
             await roles.publish(peer, b"jobs", FIVE)
             fast.finish()
             assert await roles.drained(fast) == FIVE
-            assert (partition.begin, len(partition)) == (0, 5)
+            assert roles.committed(partition) == 0
             assert await roles.take(slow, 4) == FIVE[:4]
             slow.finish()
             assert await roles.drained(slow) == FIVE[4:]
-        await until(lambda: partition.begin == 5)
-        assert (partition.begin, partition.end) == (5, 5)
+        await until(lambda: roles.committed(partition) == 5)
 
 
 async def test_publishers_choose_a_partition_by_key_and_subscribers_by_number() -> None:
@@ -231,7 +230,7 @@ async def test_messages_that_a_lost_subscriber_had_not_acknowledged_are_redelive
                 if received == FIVE:
                     break
             stream.acknowledge(1 + 2)
-            await until(lambda: partition.begin == 2)
+            await until(lambda: roles.committed(partition) == 2)
         async with peer.open_stream("subscribe", b"jobs") as again:
             assert await roles.offset_of(again) == 2
             assert await roles.take(again, 3) == FIVE[2:]

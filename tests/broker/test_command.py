@@ -223,7 +223,7 @@ def test_each_node_id_keeps_the_name_of_its_directory(node_id, stem):
         ("--in-memory --data-dir=store", "not both"),
         ("--data-dir=/dev/null/store", "--data-dir"),
         ("--credit-timeout=5s", "No such option"),
-        ("--storage-bytes-max=0", "bytes_max"),
+        ("--storage-bytes-max=0", "at least 1"),
     ],
 )
 def test_bad_storage_options_stop_the_start(options, cause, refused):

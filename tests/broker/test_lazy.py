@@ -13,7 +13,8 @@ import trio.testing
 import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import until
-from ztransport.topics import Partition, Topics
+from ztransport.topics import Topics
+from ztransport.topics._subscribers import Subscribers
 
 
 @asynccontextmanager
@@ -44,13 +45,13 @@ async def following(topics):
 
 @pytest.mark.parametrize("bounds", [{}, {"queue_bytes_max": math.inf}])
 async def test_a_subscriber_that_keeps_up_acknowledges_a_few_times_a_second(monkeypatch, bounds):
-    calls, acknowledge = [], Partition.acknowledge
-    monkeypatch.setattr(Partition, "acknowledge", lambda *given: calls.append(acknowledge(*given)))
+    calls, acknowledge = [], Subscribers.acknowledge
+    monkeypatch.setattr(Subscribers, "acknowledge", lambda *given: calls.append(acknowledge(*given)))
     began = time.monotonic()
     async with following(Topics(None, **bounds)) as (_, partition, pass_one):
         for _ in range(100):
             await pass_one()
-        await until(lambda: partition.begin == partition.end)
+        await until(lambda: roles.committed(partition) == partition.end)
     assert 1 <= len(calls) <= 2 + (time.monotonic() - began) / 0.09
 
 
@@ -59,7 +60,7 @@ async def test_a_small_queue_keeps_acknowledgements_prompt(bounds):
     async with following(Topics(None, **bounds)) as (_, partition, pass_one):
         for _ in range(5):
             await pass_one()
-            assert partition.begin == partition.end
+            assert roles.committed(partition) == partition.end
 
 
 async def test_a_drain_collects_the_delayed_acknowledgements_at_once():
@@ -73,4 +74,4 @@ async def test_a_drain_collects_the_delayed_acknowledgements_at_once():
         (subscriber,) = broker.node.peers
         with pytest.raises(zt.NoHandler):
             await subscriber.request("round trip", b"")
-        assert partition.begin == partition.end
+        assert roles.committed(partition) == partition.end

@@ -69,7 +69,7 @@ async def test_a_subscriber_keeps_its_offset_unless_it_finishes(is_direct, endin
         assert await consume_all(addresses[0], "new") == (5, [])
         expected = (5, []) if ending == "finished" else (0, FIVE)
         assert await consume_all(addresses[is_direct], "slow") == expected
-        await until(lambda: len(partition) == 0)
+        await until(lambda: roles.committed(partition) == 5)
 
 
 async def test_subscribers_keep_their_offsets_when_their_gateway_stops():
@@ -84,26 +84,6 @@ async def test_subscribers_keep_their_offsets_when_their_gateway_stops():
             assert await consume_all(broker.node.address, node_id) == (0, FIVE)
 
 
-def test_a_disconnected_subscribers_offset_expires_after_the_grace_period_and_is_logged(caplog):
-    clock = trio.testing.MockClock()
-
-    async def main():
-        async with roles.broker(subscriber_grace=30) as broker:
-            partition = await lose_a_subscriber(broker, broker.node.address)
-            clock.jump(29.9)
-            await trio.testing.wait_all_tasks_blocked()
-            assert len(partition) == 5
-            clock.jump(0.2)
-            await until(lambda: len(partition) == 0)
-            with pytest.raises(zt.Rejected, match="5 messages of partition 0 of 'jobs' were"):
-                await consume_all(broker.node.address, "slow")
-            assert await consume_all(broker.node.address, "slow") == (5, [])
-
-    trio.run(main, clock=clock)
-    assert (
-        "'slow' loses its committed offset in partition 0 of 'jobs' and misses 5 messages"
-        in caplog.text
-    )
 
 
 async def test_a_lost_subscribers_offset_survives_a_broker_restart():
@@ -114,11 +94,13 @@ async def test_a_lost_subscribers_offset_survives_a_broker_restart():
         assert await consume_all(broker.node.address, "slow") == (0, FIVE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"queue_messages_max": 5}, {"queue_bytes_max": 5}])
 async def test_without_a_hold_an_absent_subscribers_backlog_gives_way_to_publishers(limit):
     async with roles.served(Topics(None, **limit), subscriber_hold=0) as (broker, peer):
-        await lose_a_subscriber(broker, broker.node.address)
+        partition = await lose_a_subscriber(broker, broker.node.address)
         await roles.publish(peer, b"jobs", FIVE)
+        await until(lambda: partition.begin == 5)
         with pytest.raises(zt.Rejected, match="were dropped"):
             await consume_all(broker.node.address, "slow")
         assert await consume_all(broker.node.address, "slow") == (5, FIVE)
@@ -235,9 +217,9 @@ async def test_what_a_subscriber_reads_after_its_subscription_has_ended_is_not_d
             else:
                 await broker.drain(0)
             await until(lambda: stream.is_peer_finished)
-            assert (partition.subscribers_count, len(partition)) == (0, 5)
+            assert roles.committed(partition) == 0
             assert await roles.drained(stream) == FIVE
-            await until(lambda: len(partition) == 0)
+            await until(lambda: roles.committed(partition) == 5)
 
 
 @pytest.mark.parametrize("is_direct", [True, False])

@@ -11,7 +11,7 @@ import ztransport as zt
 from ztransport.broker import OFFSET, Broker, open_broker
 from ztransport.gateway import Gateway, open_gateway
 from ztransport.pubsub import Subscriber
-from ztransport.topics import Topics
+from ztransport.topics import Partition, Topics
 
 CLUSTER = "tests"
 LOOPBACK = "127.0.0.1:0"
@@ -94,3 +94,8 @@ async def lags(broker: Broker) -> dict[str, int]:
         for entry in partition["subscribers"]:
             found[entry["name"]] = found.get(entry["name"], 0) + entry["lag"]
     return found
+
+
+def committed(partition: Partition) -> int:
+    """Return the first offset that is not acknowledged. `Partition.begin` follows it later."""
+    return partition._log.subscribers.committed()

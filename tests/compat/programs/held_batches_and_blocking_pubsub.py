@@ -32,7 +32,7 @@ async def main():
         async with pubsub.subscribe(peer, "orders", name="mailer") as orders:
             async for batch in orders.batches(3):
                 got += [order.payload for order in batch]
-                orders.acknowledge()
+                orders.acknowledge(*batch)
                 if len(got) == len(ORDERS):
                     break
         assert got == ORDERS
