@@ -10,6 +10,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.partitions import consume, fill
 from ztransport.broker import open_broker
+from ztransport.pubsub import publish
 from ztransport.topics import Topics
 
 
@@ -142,3 +143,11 @@ def test_absent_names_are_bounded_and_none_is_forgotten(opened):
     with pytest.raises(zt.Overloaded, match="3 absent subscribers"):
         consume(partition, "d")
     assert sorted(partition._log.subscribers.names) == ["a", "b", "c"]
+
+
+async def test_a_broker_ends_while_another_node_of_its_loop_stays_open(opened):
+    async with zt.open_node(None, cluster="c", node_id="other", tls=None):
+        topics = opened()
+        for offset in range(2):
+            async with roles.served(topics) as (_, peer):
+                assert await publish(peer, "t", b"tea") == offset

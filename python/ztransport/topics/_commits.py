@@ -105,7 +105,7 @@ class Commits:
             self._deliver(self._take()[0])
 
     async def serve(self, due: Notifier) -> None:
-        """Commit until the node of ``due`` has closed."""
+        """Commit until cancelled, or until the loop's last node has closed."""
         with WaitedThread("store") as thread, suppress(zt.Closed):
             while True:
                 if not self._is_due:
@@ -123,12 +123,13 @@ class Commits:
 
     def _take(self) -> tuple[list[Batch], Callable[[], None]]:
         batches: list[Batch] = []
-        now, states = self._rules.now(), {}
+        states: dict[int, State | None] = {}
+        now = self._rules.now()
         while self._pending:
             batches += self._pending.pop().take_batches(now)
         if self.changed:
             self._own.update(serial=self._own["serial"] + 1, count=len(self._logs))
-            states = {key: log and log.state() for key, log in self.changed.items()}
+            states = {key: log.state() if log else None for key, log in self.changed.items()}
             states[0], self.changed = self._own, {}
         return batches, self._store.prepare(batches, states)
 

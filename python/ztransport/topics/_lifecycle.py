@@ -75,7 +75,7 @@ def begin_serving(table: Table, due: Notifier, hold: float | None, grace: float)
 
 
 async def serve(table: Table, due: Notifier) -> None:
-    """Commit and tidy until the broker's node has closed, and then store what is left."""
+    """Commit and tidy until cancelled, and then store what is left."""
     try:
         async with trio.open_nursery() as tasks:
             tasks.start_soon(_expire_each_second, table)
