@@ -207,6 +207,13 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: 
     run_page(page, tmp_path)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["guide/gateway", "reference/broker"])
+def test_a_page_on_topics_prints_the_same_when_it_is_typed_again(name, tmp_path):
+    for _ in range(2):
+        run_page(ROOT / f"docs/{name}.md", tmp_path)
+
+
 def test_the_work_queue_example_is_short() -> None:
     assert len(EXAMPLE.read_text().splitlines()) < 210
 

@@ -29,7 +29,6 @@ from ztransport._cluster.native import open_cluster
 from ztransport.pubsub import publish, subscribe
 from ztransport.testing import crash
 from ztransport.topics import Topics
-from ztransport.topics._topics import table_of
 
 PAGE = tree.text_of("docs/guide/troubleshooting.md")
 QUOTES = {
@@ -378,7 +377,7 @@ async def output(seen, *arguments):
 
 @section("The queue is full")
 async def queue_full(seen):
-    async with roles.served(Topics(queue_messages_max=1)) as (_, peer):
+    async with roles.served(Topics(None, queue_messages_max=1)) as (_, peer):
         await publish(peer, "orders", b"tea")
         with seen.raises(zt.Overloaded):
             await peer.request("publish", b"tea", metadata={"topic": b"orders"})
@@ -399,10 +398,13 @@ async def subscriber_missed(seen):
         position = (await anext(orders)).position
     async with roles.served() as (_, peer), subscribe(peer, "orders", position=position):
         pass
-    async with roles.served(topics := Topics()) as (_, peer):
-        table_of(topics).tidy()
-        with (queue := topics.partition(b"orders", {})).subscribe() as other:
-            queue.acknowledge(other, queue.append([b"tea"] * 3))
+    async with roles.served(Topics(None, queue_messages_max=1)) as (_, peer):
+        async with subscribe(peer, "orders") as orders:
+            for _ in range(3):
+                await publish(peer, "orders", b"tea")
+                orders.acknowledge(order := await anext(orders))
+        position = bytes(8) + order.position[8:]
+        await publish(peer, "orders", b"tea")
         with seen.raises(zt.Rejected):
             async with subscribe(peer, "orders", position=position):
                 pass
@@ -414,6 +416,18 @@ async def subscriber_missed(seen):
         async with roles.broker(address=old.node.address, drain_timeout=0):
             with seen.raises(zt.Rejected):
                 await anext(orders)
+
+
+@section("A subscriber gets old messages again")
+async def subscriber_replays(seen):
+    async with roles.served(Topics(None, retention=3_600)) as (_, peer):
+        async with subscribe(peer, "orders") as orders:
+            for _ in range(3):
+                await publish(peer, "orders", b"tea")
+                orders.acknowledge(await anext(orders))
+        await peer.request("epoch", b"")
+        async with subscribe(peer, "orders", name="mailer"):
+            await seen.logged("is new")
 
 
 @section("A subscriber's read or start is refused", SLOW)

@@ -252,7 +252,7 @@ async def _forward_end(client: zt.Stream, broker: zt.Stream) -> None:
     elif (error := refusals.error_of(client)) is not None:
         if client._is_broken_off and not client._has_peer_left:
             broker.reset(error.passed_on())
-    elif is_subscription:  # The broker then reserves the cursor for a while.
+    elif is_subscription:  # A broker of 0.16.0 then reserves the cursor for a while.
         broker.reset(zt.ShuttingDown(refusals.GATEWAY_STOPPING).passed_on())
 
 
