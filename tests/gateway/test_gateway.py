@@ -124,7 +124,7 @@ async def test_publish_and_subscribe_streams_work_through_a_gateway() -> None:
 
 
 async def test_streams_go_to_the_partition_of_their_key() -> None:
-    topics = Topics(partitions=2)
+    topics = Topics(None, partitions=2)
     async with behind_a_gateway(topics, partitions=2) as (_, peer):
         for number in (b"0", b"1"):
             await roles.publish(peer, b"jobs", [b"m", number], partition=number)
@@ -135,7 +135,7 @@ async def test_streams_go_to_the_partition_of_their_key() -> None:
 async def test_the_broker_keeps_a_message_until_the_client_behind_the_gateway_acknowledges() -> (
     None
 ):
-    topics = Topics()
+    topics = Topics(None)
     partition = topics.partition(b"jobs", {})
     async with behind_a_gateway(topics) as (_, peer):
         await roles.publish(peer, b"jobs", FIVE)
@@ -153,7 +153,7 @@ async def test_the_broker_keeps_a_message_until_the_client_behind_the_gateway_ac
 
 
 async def test_a_full_queue_error_passes_the_gateway_with_the_exact_acknowledged_count() -> None:
-    async with behind_a_gateway(Topics(queue_messages_max=3)) as (_, peer):
+    async with behind_a_gateway(Topics(None, queue_messages_max=3)) as (_, peer):
         async with peer.open_stream("publish", b"jobs") as stream:
             await stream.send_many(FIVE)
             with pytest.raises(zt.Overloaded, match="full"):
@@ -345,7 +345,7 @@ async def test_the_broker_connection_opened_for_a_clients_streams_closes_with_th
 
 
 async def test_a_lost_client_of_a_gateway_is_unsubscribed_at_the_broker() -> None:
-    topics = Topics()
+    topics = Topics(None)
     partition = topics.partition(b"jobs", {})
     async with roles.broker(topics) as broker, roles.gateway(broker.node.address) as gateway:
         async with roles.client(gateway.node.address) as lost:

@@ -12,6 +12,7 @@ import trio.testing
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.broker_parts import backlog
 from tests.support.relay import relayed
 from tests.support.waiting import until
 from ztransport.topics import Topics
@@ -57,7 +58,7 @@ class Path:
 
     @property
     def is_consumed(self):
-        return self.broker.topics.partition(b"jobs", {}).is_consumed
+        return not backlog(*self.broker.topics)
 
 
 @asynccontextmanager
@@ -93,7 +94,7 @@ async def test_a_subscriber_behind_a_gateway_acknowledges_a_few_times_a_second()
     ],
 )
 async def test_a_small_queue_keeps_acknowledgements_prompt(bounds, limits):
-    async with open_path(Topics(**bounds), limits=zt.Limits(**limits)) as path:
+    async with open_path(Topics(None, **bounds), limits=zt.Limits(**limits)) as path:
         for _ in range(5):
             await path.pass_one()
             await path.settle()

@@ -23,7 +23,7 @@ class Site(trio.abc.HostnameResolver):
     """Two brokers. A link stands for an IP address, and `records` for DNS."""
 
     def __init__(self):
-        self.topics = [Topics(partitions=2) for _ in range(2)]
+        self.topics = [Topics(None, partitions=2) for _ in range(2)]
         self.records, self.lookups = {}, []
 
     async def getaddrinfo(self, host, *_):

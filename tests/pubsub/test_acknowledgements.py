@@ -9,13 +9,13 @@ import trio
 import trio.testing
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
+from tests.support.broker_parts import backlog
 from tests.support.waiting import HANG_SECONDS, until
 from ztransport.pubsub import publish, subscribe
 from ztransport.pubsub._cursor import Cursor
 from ztransport.testing import crash
 from ztransport.topics import Topics
-from ztransport.topics._partition import queue_of
 
 any_partitions = pytest.mark.parametrize("partitions", [1, 3])
 
@@ -27,7 +27,7 @@ def short_pauses(monkeypatch):
 
 def filled(partitions=1, count=6, **settings):
     """Return topics whose ``jobs`` has the numbers below ``count``, dealt out to its partitions."""
-    topics = Topics(partitions=partitions, **settings)
+    topics = Topics(None, partitions=partitions, **settings)
     for number in range(count):
         queue(topics, number % partitions).append([b"%d" % number])
     return topics
@@ -50,8 +50,7 @@ async def next_run(peer, topics):
 
 
 async def cut_streams(broker, peer):
-    for stream in list(broker._subscribers):
-        stream.reset(zt.Overloaded("cut off"))
+    broker_parts.cut_streams(broker)
     await peer.request("epoch", b"")
 
 
@@ -164,10 +163,10 @@ async def test_a_held_message_comes_again_whatever_is_acknowledged_after_it(
             for job in reversed(held):
                 if job.payload != b"1":
                     jobs.acknowledge(job)
-            await until(lambda: len(broker._subscribers) == partitions)
+            await until(lambda: len(broker_parts.streams(broker)) == partitions)
             with trio.move_on_after(0.02):
                 pytest.fail(f"{await anext(jobs)} came twice")
-            await until(lambda: sum(map(len, topics)) == len(again))
+            await until(lambda: backlog(*topics) == len(again))
         assert await next_run(peer, topics) == again
     assert f"offset {1 // partitions} of 'jobs' is not acknowledged" in caplog.text
 
@@ -287,24 +286,17 @@ async def test_workers_that_share_a_subscriber_each_get_other_messages(partition
     assert sorted(got) == [*range(9)]
 
 
-async def test_acknowledgements_share_their_writes_while_messages_wait(monkeypatch):
-    def record(subscription, offset):
-        offsets.append(offset)
-        acknowledge(subscription, offset)
-
-    offsets, acknowledge = (
-        [],
-        (partition := queue_of(queue(topics := filled(count=500)))).acknowledge,
-    )
-    monkeypatch.setattr(partition, "acknowledge", record)
+async def test_acknowledgements_share_their_writes_while_messages_wait():
+    offsets, partition = set(), queue(topics := filled(count=500))
     async with roles.served(topics) as (_, peer):
         async with subscribe(peer, "jobs") as jobs:
             for _ in range(500):
                 await anext(jobs)
                 jobs.acknowledge()
                 await trio.lowlevel.checkpoint()
-        await until(lambda: not len(partition))
-    assert 0 < len(offsets) < 100
+                offsets.add(backlog(partition))
+        await until(lambda: not backlog(partition))
+    assert len(offsets) < 100
 
 
 @pytest.mark.parametrize("count_max", [0, -1, 1.5, None])
@@ -325,9 +317,9 @@ async def test_a_cancelled_read_does_not_end_the_batches():
 async def test_a_stream_that_was_cut_is_reopened_before_its_turn():
     async with roles.served(filled(8, 16)) as (broker, peer), subscribe(peer, "jobs") as jobs:
         await cut_streams(broker, peer)
-        await until(lambda: not broker._subscribers)
+        await until(lambda: not broker_parts.streams(broker))
         got = await roles.take(jobs, 1)
-        await until(lambda: len(broker._subscribers) == 8)
+        await until(lambda: len(broker_parts.streams(broker)) == 8)
         got += await roles.take(jobs, 15)
     assert sorted(int(job.payload) for job in got) == [*range(16)]
 
@@ -359,7 +351,7 @@ async def test_a_drain_lets_a_subscriber_make_calls_until_its_block_ends(partiti
         async with trio.open_nursery() as nursery:
             await nursery.start(work)
             assert await node.drain(HANG_SECONDS)
-        await until(lambda: sum(len(queue(topics, number)) for number in range(partitions)) == 5)
+        await until(lambda: backlog(*topics) == 5)
 
 
 @pytest.mark.parametrize("is_acknowledged", [True, False])

@@ -16,6 +16,7 @@ import trio
 import ztransport.sync as zt
 from tests.support import roles
 from tests.support.addresses import own_loopback
+from tests.support.broker_parts import backlog
 from tests.support.interrupting import Interrupted, interrupted
 from tests.support.waiting import HANG_SECONDS, block_until
 from ztransport import pubsub
@@ -58,7 +59,7 @@ def node(monkeypatch):
 
 @pytest.fixture
 def topics():
-    return Topics(partitions=3)
+    return Topics(None, partitions=3)
 
 
 @pytest.fixture
@@ -108,7 +109,7 @@ def test_an_acknowledgement_reaches_the_broker_without_another_read(peer, topics
     fill(peer, 3)
     with subscribe(peer, "jobs") as jobs:
         take(jobs, 3)
-        block_until(lambda: not any(map(len, topics)))
+        block_until(lambda: not backlog(*topics))
 
 
 def test_threads_share_a_subscriber_that_holds_until_one_unsubscribes(peer, topics):
@@ -125,7 +126,7 @@ def test_threads_share_a_subscriber_that_holds_until_one_unsubscribes(peer, topi
         jobs.unsubscribe()
         assert [worker.result(HANG_SECONDS) for worker in workers] == [None] * 4
     assert sorted(got) == [*range(30)]
-    assert not any(queue.absent_count or len(queue) for queue in topics)
+    assert not any(queue.absent_count or backlog(queue) for queue in topics)
 
 
 def test_a_subscriber_that_is_not_durable_needs_no_acknowledgements(peer, topics):
@@ -133,7 +134,7 @@ def test_a_subscriber_that_is_not_durable_needs_no_acknowledgements(peer, topics
         fill(peer, 3)
         assert [next(jobs).offset for _ in range(3)] == [0, 0, 0]
     block_until(lambda: not any(queue.subscribers_count for queue in topics))
-    assert not any(queue.absent_count or len(queue) for queue in topics)
+    assert not any(queue.absent_count or backlog(queue) for queue in topics)
 
 
 def test_an_expired_timeout_ends_a_read_but_not_the_close(peer, topics):
@@ -172,12 +173,12 @@ def test_a_crash_is_reported_once_in_the_reading_thread_before_any_message(node,
 
     gaps = []
     with ExitStack() as stack:
-        with broker_in_thread(Topics(), f"{own_loopback()}:0") as address:
+        with broker_in_thread(Topics(None), f"{own_loopback()}:0") as address:
             peer = node.connect(address)
             jobs = stack.enter_context(
                 subscribe(peer, "jobs", on_gap=on_gap if has_callback else None)
             )
-        stack.enter_context(broker_in_thread(Topics(), address))
+        stack.enter_context(broker_in_thread(Topics(None), address))
         if not has_callback:
             with pytest.raises(zt.Rejected, match="may be lost"):
                 next(jobs)
@@ -195,7 +196,7 @@ def test_only_the_first_publish_and_retries_need_the_background_loop(node, is_di
     visits = []
     monkeypatch.setattr("ztransport.pubsub._client.publish", counted)
     with (
-        broker_in_thread(Topics(queue_messages_max=3)) as broker,
+        broker_in_thread(Topics(None, queue_messages_max=3)) as broker,
         in_thread(partial(roles.gateway, broker, drain_timeout=0)) as gateway,
     ):
         peer = node.connect(broker if is_direct else gateway)
@@ -216,13 +217,13 @@ def test_only_the_first_publish_and_retries_need_the_background_loop(node, is_di
 def test_a_publish_reopens_its_lane_after_the_brokers_restart(node, monkeypatch):
     monkeypatch.setattr("ztransport.gateway._server.REDIAL_SECONDS", 0.02)
     with ExitStack() as stack:
-        with broker_in_thread(Topics(), f"{own_loopback()}:0") as broker:
+        with broker_in_thread(Topics(None), f"{own_loopback()}:0") as broker:
             gateway = stack.enter_context(
                 in_thread(partial(roles.gateway, broker, drain_timeout=0))
             )
             peer = node.connect(gateway)
             assert [publish(peer, "jobs", b"") for _ in range(2)] == [0, 1]
-        stack.enter_context(broker_in_thread(Topics(), broker))
+        stack.enter_context(broker_in_thread(Topics(None), broker))
         with subscribe(peer, "jobs") as jobs:
             assert [publish(peer, "jobs", b"%d" % number) for number in range(3)] == [0, 1, 2]
             assert take(jobs, 3) == [0, 1, 2]
@@ -359,7 +360,7 @@ def test_a_program_exits_at_once_with_the_acknowledgements_of_its_daemon_thread(
     command = [sys.executable, "-c", DAEMON, peer.address, roles.CLUSTER]
     ended = subprocess.run(command, capture_output=True, timeout=HANG_SECONDS, check=False)
     assert (ended.returncode, ended.stderr) == (0, b"")
-    block_until(lambda: not any(map(len, topics)))
+    block_until(lambda: not backlog(*topics))
 
 
 def test_each_api_refuses_the_peers_of_the_other_before_it_sends(node, peer, topics):

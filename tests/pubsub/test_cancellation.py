@@ -32,7 +32,7 @@ async def test_a_last_publish_read_and_unsubscribe_work_in_finally(partition):
             assert opening.cancelled()
 
     async with (
-        roles.broker(topics := Topics(partitions=2)) as broker,
+        roles.broker(topics := Topics(None, partitions=2)) as broker,
         roles.gateway(*[broker.node.address] * 2, partitions=2) as gateway,
     ):
         await trio.to_thread.run_sync(AsyncioBackend().run, service)

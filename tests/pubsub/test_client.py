@@ -8,12 +8,12 @@ import trio
 import trio.testing
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
+from tests.support.broker_parts import backlog
 from tests.support.waiting import until
 from ztransport._broker import refusals, wire
 from ztransport.pubsub import _names, _source, publish, subscribe
 from ztransport.topics import Topics
-from ztransport.topics._partition import queue_of
 
 both_kinds = pytest.mark.parametrize("partition", [0, "all"])
 
@@ -59,7 +59,7 @@ def test_publishing_backs_off_and_all_attempts_share_one_timeout(options, end, m
 @pytest.mark.parametrize("key", ["é", "é".encode(), "b"])
 async def test_a_key_selects_the_partition_of_its_crc(key):
     number = zlib.crc32(key.encode() if isinstance(key, str) else key) % 7
-    async with roles.served(Topics(partitions=7)) as (_, peer):
+    async with roles.served(Topics(None, partitions=7)) as (_, peer):
         await publish(peer, "tâches", memoryview(b"keyed"), key=key)
         await publish(peer, "tâches.x", b"another topic", key=key)
         await publish(peer, "tâches", bytearray(), partition=number)
@@ -71,15 +71,15 @@ async def test_a_key_selects_the_partition_of_its_crc(key):
 
 @pytest.mark.parametrize("partitions", [2, 3])
 async def test_a_long_backlog_starves_no_other_partition(partitions):
-    async with roles.served(topics := Topics(partitions=partitions)) as (_, peer):
+    async with roles.served(topics := Topics(None, partitions=partitions)) as (broker, peer):
         for number in range(partitions):
             await roles.publish(peer, b"jobs", [b"%d" % number] * 30, partition=b"%d" % number)
         async with subscribe(peer, "jobs", partition="all") as jobs:
-            await until(lambda: all(queue_of(one)._watchers for one in topics))
+            await until(lambda: all(one.sent_count > 30 for one in broker_parts.streams(broker)))
             await peer.request("epoch", b"")
             got = await roles.take(jobs, 20)
             jobs.acknowledge()
-        await until(lambda: sum(map(len, topics)) == 30 * partitions - 20)
+        await until(lambda: backlog(*topics) == 30 * partitions - 20)
     for number in range(partitions):
         offsets = [one.offset for one in got if one.payload == b"%d" % number]
         assert offsets[:2] == [0, 1]
@@ -95,11 +95,11 @@ async def test_a_whole_topic_waits_for_a_slow_broker_but_not_for_a_silent_one(
                 await has_begun.wait()
             for _ in range(20):
                 await peer.request("epoch", b"")
-        await broker._subscribe(stream)
+        await broker_parts.serve_subscriber(broker, stream)
 
     monkeypatch.setattr("ztransport.pubsub._merge._SILENCE_SECONDS", patience)
     has_begun = trio.Event()
-    async with roles.served(topics := Topics(partitions=2)) as (broker, peer):
+    async with roles.served(topics := Topics(None, partitions=2)) as (broker, peer):
         broker.node.handle_stream("subscribe", delay_one)
         async with subscribe(peer, "jobs", partition="all") as jobs:
             assert sum(one.subscribers_count for one in topics) == subscribed
@@ -110,7 +110,7 @@ async def test_a_whole_topic_waits_for_a_slow_broker_but_not_for_a_silent_one(
 
 @both_kinds
 async def test_a_cancelled_subscriber_gets_only_its_unfinished_message_again(partition):
-    async with roles.served(topics := Topics(queue_messages_max=9)) as (_, peer):
+    async with roles.served(topics := Topics(None, queue_messages_max=9)) as (_, peer):
         (queue := topics.partition(b"jobs", {})).append([b""] * 3)
         with trio.CancelScope() as scope:
             async with subscribe(peer, "jobs", partition=partition) as jobs:
@@ -127,7 +127,7 @@ async def test_the_end_of_the_block_ends_another_tasks_loop_and_keeps_the_place(
     async def read():
         assert [job async for job in jobs] == []
 
-    async with roles.served(topics := Topics()) as (_, peer):
+    async with roles.served(topics := Topics(None)) as (_, peer):
         async with (
             trio.open_nursery() as nursery,
             subscribe(peer, "jobs", partition=partition) as jobs,
@@ -168,7 +168,7 @@ async def test_subscribing_is_retried_and_each_outage_is_logged_once(error, capl
         if not wire.is_partitions_query(stream.metadata):
             attempts.append(stream.payload)
         if min(attempts.count(b"a"), attempts.count(b"b")) > 1:
-            await broker._subscribe(stream)
+            await broker_parts.serve_subscriber(broker, stream)
         elif error is not None:
             raise error(refusals.BROKER_SILENT)
 
@@ -198,17 +198,17 @@ def test_a_stream_with_an_invalid_identity_is_anonymous(value, expected):
 async def test_messages_that_are_read_after_an_outage_are_acknowledged(monkeypatch):
     monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 60)
     monkeypatch.setattr(_source.Source, "jittered_pause", lambda _: 0)
-    async with roles.served(topics := Topics()) as (broker, peer):
+    async with roles.served(topics := Topics(None)) as (broker, peer):
         (queue := topics.partition(b"jobs", {})).append([b""] * 5)
         async with subscribe(peer, "jobs") as jobs:
             await anext(jobs)
-            (stream,) = broker._subscribers
+            (stream,) = broker_parts.streams(broker)
             stream.reset(zt.Overloaded("cut off"))
             await peer.request("epoch", b"")
             assert [one.offset for one in await roles.take(jobs, 2)] == [1, 2]
             jobs.acknowledge()
         async with subscribe(peer, "jobs") as jobs:
-            assert ((await anext(jobs)).offset, len(queue)) == (3, 2)
+            assert ((await anext(jobs)).offset, backlog(queue)) == (3, 2)
 
 
 @both_kinds
@@ -246,7 +246,7 @@ async def test_closing_the_peer_ends_the_retries(partition, caplog, monkeypatch)
 async def test_a_whole_topic_does_not_wait_for_an_unreachable_broker(monkeypatch):
     monkeypatch.setattr("ztransport.pubsub._merge._SILENCE_SECONDS", 3_600)
     async with (
-        roles.broker(topics := Topics(partitions=2)) as broker,
+        roles.broker(topics := Topics(None, partitions=2)) as broker,
         roles.gateway(broker.node.address, "unix:/nowhere", partitions=2) as gateway,
         roles.client(gateway.node.address) as peer,
         subscribe(peer, "jobs", partition="all"),

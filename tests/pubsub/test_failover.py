@@ -6,13 +6,12 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.links import linked
 from tests.support.waiting import until
 from ztransport.pubsub import publish, subscribe
 from ztransport.pubsub._lanes.groups import _lanes
 from ztransport.topics import Topics
-from ztransport.topics._topics import table_of
 
 SETTINGS = {"cluster": roles.CLUSTER, "node_id": "shop", "tls": None, "drain_timeout": 0}
 
@@ -26,7 +25,7 @@ def short_pauses(monkeypatch):
 async def deployed():
     """Yield a broker, a group of two gateways, and the links before and behind each gateway."""
     async with (
-        roles.broker(Topics(), drain_timeout=0) as broker,
+        roles.broker(Topics(None), drain_timeout=0) as broker,
         linked(broker.node.address) as back_one,
         linked(broker.node.address) as back_two,
         roles.gateway(back_one.address, drain_timeout=0) as one,
@@ -45,7 +44,7 @@ def lose_the_first_reply(broker):
     """Queue each message, and return the list that holds back the reply to the first."""
 
     def queue(message):
-        reply = broker._publish_one(message)
+        reply = broker_parts.serve_publish(broker, message)
         return reply if held else held.append(message.defer())
 
     held = []
@@ -110,7 +109,6 @@ async def test_a_subscriber_fails_over_without_a_duplicate_a_loss_or_a_gap(side,
         deployed() as (broker, group, hops),
         subscribe(group, "jobs", partition=partition, on_gap=pytest.fail) as jobs,
     ):
-        table_of(broker.topics).tidy()
         queue = broker.topics.partition(b"jobs", {})
         queue.append([b"0", b"1", b"2"])
         got = await roles.take(jobs, 2)
@@ -149,7 +147,7 @@ async def test_a_stream_that_a_stopping_gateway_has_forwarded_is_not_retry_safe(
         gateway, front, _ = hops[0]
         stream = await group.peers[front.address].open_stream("publish", b"jobs")
         await stream.send_many(messages)
-        await until(lambda: broker._publishers and queued(broker) == messages)
+        await until(lambda: queued(broker) == messages)
         gateway.stop_relays()
         with pytest.raises(zt.ShuttingDown) as caught:
             await anext(stream)

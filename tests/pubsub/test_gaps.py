@@ -5,12 +5,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
+from tests.support.broker_parts import backlog
 from tests.support.waiting import until
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
-from ztransport.topics._losses import Losses
-from ztransport.topics._topics import table_of
 
 any_partitions = pytest.mark.parametrize("partitions", [1, 3])
 
@@ -22,18 +21,19 @@ def short_pauses(monkeypatch):
 
 @asynccontextmanager
 async def served(partitions=1, **settings):
-    topics = Topics(partitions=partitions, queue_messages_max=2)
+    topics = Topics(None, partitions=partitions, queue_messages_max=2)
     async with roles.served(topics, subscriber_hold=0, drain_timeout=0, **settings) as opened:
-        table_of(topics).tidy()
         yield opened
 
 
-def others_read(topics, count, topic=b"jobs"):
+async def others_read(broker, count, topic=b"jobs"):
+    topics = broker.topics
     for number in range(topics.partitions):
         with topics.using(topic, {"partition": b"%d" % number}) as queue, queue.subscribe() as one:
             for _ in range(count):
                 assert queue.append([b"missed"])
                 queue.acknowledge(one, queue.end)
+    await broker_parts.expire(broker)
 
 
 async def run(broker, peer, **options):
@@ -52,7 +52,7 @@ async def run(broker, peer, **options):
 async def test_dropped_messages_raise_once_for_all_partitions(partitions, grace):
     async with served(partitions, subscriber_grace=grace) as (broker, peer):
         assert await run(broker, peer) is None
-        others_read(broker.topics, 5)
+        await others_read(broker, 5)
         assert f"{5 * partitions} messages of 'jobs' were dropped" in await run(broker, peer)
         assert await run(broker, peer) is None
 
@@ -64,7 +64,7 @@ async def test_the_place_that_a_failed_start_leaves_fails_no_further_start(has_p
         has_failed = []
         for _ in range(4):
             has_failed.append(await run(broker, peer, **options) is not None)
-            others_read(broker.topics, 5)
+            await others_read(broker, 5)
     assert has_failed == [False, True, False, True]
 
 
@@ -73,19 +73,8 @@ async def test_on_gap_gets_every_loss_instead():
     async with served() as (broker, peer):
         for count in (5, 4, 0, 0):
             assert await run(broker, peer, on_gap=gaps.append) is None
-            others_read(broker.topics, count)
+            await others_read(broker, count)
     assert gaps == [5, 4]
-
-
-@pytest.mark.parametrize("missed", [0, 3])
-async def test_the_jump_of_a_removed_topics_offsets_is_no_loss(missed):
-    async with served(subscriber_grace=0) as (broker, peer):
-        await run(broker, peer)
-        for topic, count in ((b"other", 50), (b"jobs", missed), (b"other", 50)):
-            others_read(broker.topics, count, topic)
-        assert list(broker.topics) == []
-        text = await run(broker, peer)
-    assert (text or "0 ").startswith(f"{missed} ")
 
 
 @pytest.mark.parametrize(
@@ -106,7 +95,8 @@ async def test_a_stored_position_before_the_oldest_message_raises_once_except_in
             await publish(peer, "jobs", b"")
             positions.append((await anext(jobs)).position)
             jobs.acknowledge()
-        await until(lambda: not any(map(len, broker.topics)))
+        await until(lambda: not backlog(*broker.topics))
+        await broker_parts.expire(broker)
         if not is_old_running:
             await old.aclose()
             await until(lambda: not any(queue.subscribers_count for queue in broker.topics))
@@ -122,12 +112,11 @@ async def test_a_stored_position_before_the_oldest_message_raises_once_except_in
 @any_partitions
 async def test_a_running_subscriber_gets_the_error_from_a_read_and_can_continue(partitions):
     async with served(partitions) as (broker, peer), subscribe(peer, "jobs") as jobs:
-        broker._is_draining = broker._has_drained = True
-        for stream in list(broker._subscribers):
-            stream.reset(zt.Overloaded("cut off"))
+        broker._subscriptions.is_closed = True
+        broker_parts.cut_streams(broker)
         await until(lambda: not any(one.subscribers_count for one in broker.topics))
-        others_read(broker.topics, 5)
-        broker._is_draining = broker._has_drained = False
+        await others_read(broker, 5)
+        broker._subscriptions.is_closed = False
         counts = []
         while sum(counts) < 5 * partitions:
             with pytest.raises(zt.Rejected, match="were dropped") as caught:
@@ -140,27 +129,37 @@ async def test_a_running_subscriber_gets_the_error_from_a_read_and_can_continue(
 async def test_a_loss_that_no_program_has_seen_is_reported_to_the_next_start():
     async with served() as (broker, peer):
         await run(broker, peer)
-        others_read(broker.topics, 5)
+        await others_read(broker, 5)
         metadata = {"with_age": b"", "subscriber_gaps": b"raises"}
         async with peer.open_stream("subscribe", b"jobs", metadata=metadata) as stream:
             await anext(stream)
         assert "5 messages" in await run(broker, peer)
 
 
-async def test_a_stream_that_asks_for_the_age_gets_the_loss_there_once():
-    async with served() as (broker, peer):
-        await run(broker, peer)
-        others_read(broker.topics, 5)
-        is_reported = []
-        for _ in range(2):
-            async with peer.open_stream("subscribe", b"jobs", metadata={"with_age": b""}) as stream:
-                is_reported.append((await anext(stream))[8:] == b"\0\0\0\0\0\0\x14\xc0")  # -5.0
-    assert is_reported == [True, False]
-
-
-def test_the_oldest_loss_gives_way(monkeypatch):
-    monkeypatch.setattr("ztransport.topics._losses.LOSSES_MAX", 2)
-    losses = Losses()
-    for name in "abc":
-        losses.note(name, name, 0, is_known=False)
-    assert [losses.count(name, name, 5, None, raises=True) for name in "abc"] == [0, 5, 5]
+@any_partitions
+@pytest.mark.parametrize("kind", ["skips", "counts", "raises"])
+async def test_a_view_that_is_overrun_raises_only_if_it_has_passed_a_position(partitions, kind):
+    gaps = []
+    async with served(partitions) as (broker, peer):
+        options = {
+            "skips": {},
+            "counts": {"on_gap": gaps.append},
+            "raises": {"position": b"*" + (bytes(8) + broker.topics.epoch) * partitions},
+        }
+        async with subscribe(peer, "jobs", durable=False, **options[kind]) as jobs:
+            broker._subscriptions.is_closed = True
+            broker_parts.cut_streams(broker)
+            await until(lambda: not broker_parts.streams(broker))
+            await others_read(broker, 5)
+            broker._subscriptions.is_closed = False
+            for number in range(partitions):
+                await publish(peer, "jobs", b"next", partition=number)
+            got, raised = [], 0
+            while len(got) < partitions:
+                try:
+                    got.append((await anext(jobs)).payload)
+                except zt.Rejected as error:
+                    raised += int(error.text.split()[0])
+    assert got == [b"next"] * partitions
+    lost = 5 * partitions
+    assert (sum(gaps), raised) == {"skips": (0, 0), "counts": (lost, 0), "raises": (0, lost)}[kind]

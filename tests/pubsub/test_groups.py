@@ -6,13 +6,12 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.relay import relayed
 from tests.support.waiting import until
-from ztransport._broker import layouts
+from ztransport._broker import layouts, wire
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
-from ztransport.topics._partition import queue_of
 
 SETTINGS = {"cluster": roles.CLUSTER, "node_id": "shop", "tls": None, "drain_timeout": 0}
 
@@ -47,7 +46,7 @@ def total(group, counter):
 
 @pytest.mark.parametrize("state", ["down", "stopping", "full"])
 async def test_a_broker_that_refuses_messages_ejects_no_gateway(state):
-    async with served(Topics(queue_messages_max=1)) as (broker, gateways, group):
+    async with served(Topics(None, queue_messages_max=1)) as (broker, gateways, group):
         await publish(group, "jobs", b"")
         if state == "stopping":
             await broker.drain(0)
@@ -63,7 +62,7 @@ async def test_a_broker_that_refuses_messages_ejects_no_gateway(state):
 
 async def test_a_broker_that_does_not_reply_ejects_no_gateway(monkeypatch):
     monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
-    async with served(Topics()) as (broker, _, group):
+    async with served(Topics(None)) as (broker, _, group):
         for _ in range(2):  # The short timeout must not pass while the lane opens.
             await publish(group, "jobs", b"")
         replies = []
@@ -78,7 +77,7 @@ async def test_a_broker_that_does_not_reply_ejects_no_gateway(monkeypatch):
 async def test_a_gateway_is_ejected_if_its_calls_alone_time_out(monkeypatch, stalls, ejections):
     """The calls alternate between two gateways, and each "x" gets no reply."""
     monkeypatch.setattr("ztransport._group.pool.PROBE_SECONDS", 3_600)
-    async with served(Topics()) as (broker, _, group):
+    async with served(Topics(None)) as (broker, _, group):
         replies = []
         broker.node.handle(
             "publish", lambda one: replies.append(one.defer()) if one.payload else b""
@@ -94,7 +93,7 @@ async def test_a_gateway_is_ejected_if_its_calls_alone_time_out(monkeypatch, sta
 
 async def test_without_a_retry_budget_a_call_tries_each_gateway_once(monkeypatch):
     monkeypatch.setattr("ztransport._group.calls.Call.withdraw_retry", lambda *_: False)
-    async with served(Topics()) as (broker, _, group):
+    async with served(Topics(None)) as (broker, _, group):
         await publish(group, "jobs", b"")
         await broker.drain(0)
         with pytest.raises(zt.ShuttingDown):
@@ -129,7 +128,7 @@ async def test_every_call_moves_on_from_a_gateway_that_alone_cannot_reach_the_br
 
 
 async def test_partitions_are_spread_over_the_gateways_and_return_to_the_same_ones():
-    async with served(Topics(partitions=32)) as (_, gateways, group):
+    async with served(Topics(None, partitions=32)) as (_, gateways, group):
         spreads = []
         for _ in range(2):
             async with subscribe(group, "jobs", partition="all"):
@@ -141,9 +140,9 @@ async def test_partitions_are_spread_over_the_gateways_and_return_to_the_same_on
 
 
 async def test_a_subscription_through_a_group_identifies_its_process():
-    async with served(topics := Topics()) as (_, _, group), subscribe(group, "jobs"):
-        processes = queue_of(topics.partition(b"jobs", {})).cursors.connected_processes()
-        assert processes == {("shop", group._pool.node._node_token)}
+    async with served(Topics(None)) as (broker, _, group), subscribe(group, "jobs"):
+        (stream,) = broker_parts.streams(broker)
+        assert wire.reader_of(stream.metadata).process == group._pool.node._node_token
 
 
 @pytest.mark.parametrize("partition", [0, "all"])
@@ -152,7 +151,7 @@ async def test_a_failover_waits_for_streams_although_a_new_subscription_does_not
         assert (await anext(jobs)).payload == b"new"
 
     async with (
-        served(Topics(), limits=zt.Limits(streams_max=16)) as (_, gateways, group),
+        served(Topics(None), limits=zt.Limits(streams_max=16)) as (_, gateways, group),
         subscribe(group, "jobs", partition=partition) as jobs,
         trio.open_nursery() as nursery,
     ):
@@ -173,7 +172,7 @@ async def test_a_failover_waits_for_streams_although_a_new_subscription_does_not
 
 
 async def test_a_drained_node_stops_retrying():
-    async with served(Topics()) as (_, _, group):
+    async with served(Topics(None)) as (_, _, group):
         await group._pool.node.drain(30)
         with pytest.raises(zt.ShuttingDown):
             await publish(group, "jobs", b"", timeout=None)

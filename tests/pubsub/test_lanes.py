@@ -32,8 +32,8 @@ both_kinds = pytest.mark.parametrize("kind", ["peer", "group"])
 async def deployed(kind, **bounds):
     """Yield a client of two gateways, which reach the second of two brokers through a link."""
     async with (
-        roles.broker(Topics(partitions=2, **bounds), **SETTINGS) as even,
-        roles.broker(Topics(partitions=2), **SETTINGS) as odd,
+        roles.broker(Topics(None, partitions=2, **bounds), **SETTINGS) as even,
+        roles.broker(Topics(None, partitions=2), **SETTINGS) as odd,
         linked(odd.node.address) as link,
         roles.gateway(even.node.address, link.address, partitions=2, **SETTINGS) as one,
         roles.gateway(even.node.address, link.address, partitions=2, **SETTINGS) as two,

@@ -8,14 +8,12 @@ import trio
 import trio.testing
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.links import linked
 from tests.support.waiting import until
 from ztransport._broker import wire
 from ztransport.pubsub import _source, subscribe
 from ztransport.topics import Topics
-from ztransport.topics._partition import queue_of
-from ztransport.topics._topics import table_of
 
 pytestmark = pytest.mark.default_timeouts
 both_kinds = pytest.mark.parametrize("partition", [0, "all"])
@@ -26,8 +24,7 @@ def clock(monkeypatch):
     """The clock that times starts and the consumption of messages. Only the test advances it."""
     stopped = SimpleNamespace(now=0.0, monotonic=lambda: stopped.now)
     monkeypatch.setattr(_source, "time", stopped)
-    monkeypatch.setattr("ztransport.topics._queue.time", stopped)
-    monkeypatch.setattr("ztransport.broker._gaps.time", stopped)
+    monkeypatch.setattr("ztransport.topics._rules.Rules.now", lambda _: stopped.now)
     monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
     monkeypatch.setattr("ztransport.gateway._server.REDIAL_SECONDS", 0.02)
     return stopped
@@ -59,18 +56,16 @@ async def starting(peer, partition, **options):
 
 @both_kinds
 @pytest.mark.parametrize("is_direct", [True, False])
-@pytest.mark.parametrize(("is_new", "expected"), [(True, [b"first"]), (False, [None, b"last"])])
-async def test_after_an_outage_a_new_broker_delivers_and_an_old_one_causes_a_gap(
-    partition, is_direct, is_new, expected, caplog
+@pytest.mark.parametrize(("retention", "expected"), [(3_600, [b"first"]), (0, [None, b"last"])])
+async def test_after_an_outage_a_new_name_gets_the_past_or_else_a_gap(
+    partition, is_direct, retention, expected, caplog
 ):
     async with (
-        roles.broker(topics := Topics()) as broker,
+        roles.broker(topics := Topics(None, retention=retention)) as broker,
         linked(broker.node.address) as link,
         roles.gateway(link.address) as gateway,
         roles.client(link.address if is_direct else gateway.node.address) as peer,
     ):
-        if not is_new:
-            table_of(topics).tidy()
         link.cut()
         await until(lambda: not peer.is_up if is_direct else gateway.brokers.away)
         async with starting(peer, partition) as seen:
@@ -78,7 +73,7 @@ async def test_after_an_outage_a_new_broker_delivers_and_an_old_one_causes_a_gap
             read_by_another(topics, b"first").append([b"last"])
             link.restore()
     assert seen == expected
-    assert ("it reached its broker late" in caplog.text) == (not is_new)
+    assert ("it reached its broker late" in caplog.text) == (not retention)
 
 
 @both_kinds
@@ -86,9 +81,9 @@ async def test_after_an_outage_a_new_broker_delivers_and_an_old_one_causes_a_gap
 async def test_a_slow_broker_causes_a_gap_and_a_prompt_one_none(partition, seconds, gaps, clock):
     async def accept_slowly(stream):
         clock.now = seconds * (stream.metadata["partition"] == b"0")
-        await broker._subscribe(stream)
+        await broker_parts.serve_subscriber(broker, stream)
 
-    async with roles.served(topics := Topics()) as (broker, peer):
+    async with roles.served(topics := Topics(None)) as (broker, peer):
         broker.node.handle_stream("subscribe", accept_slowly)
         read_by_another(topics, b"first").append([b"last"])
         async with starting(peer, partition) as seen:
@@ -99,7 +94,7 @@ async def test_a_slow_broker_causes_a_gap_and_a_prompt_one_none(partition, secon
 @both_kinds
 @pytest.mark.parametrize("reason", ["unread", "declared", "position"])
 async def test_a_slow_start_that_is_known_to_miss_nothing_reports_no_gap(partition, reason, clock):
-    topics = Topics(subscribers={"jobs": ["client"]} if reason == "declared" else None)
+    topics = Topics(None, subscribers={"jobs": ["client"]} if reason == "declared" else None)
     position = b"*" * (partition == "all") + b"\1" + bytes(7) + topics.epoch
     async with (
         roles.broker(topics) as broker,
@@ -120,23 +115,16 @@ async def test_a_slow_start_that_is_known_to_miss_nothing_reports_no_gap(partiti
 
 
 @both_kinds
-@pytest.mark.parametrize("is_removed", [False, True])
 @pytest.mark.parametrize(("called_at", "gaps"), [(0, [None]), (0.001, [])])
 async def test_a_late_start_reports_a_gap_only_if_others_have_consumed_since_the_call(
-    partition, is_removed, called_at, gaps, clock
+    partition, called_at, gaps, clock
 ):
     async with (
-        roles.broker(topics := Topics()) as broker,
+        roles.broker(topics := Topics(None)) as broker,
         linked(broker.node.address) as link,
         roles.client(link.address) as peer,
     ):
-        table_of(topics).tidy()
-        with topics.using(b"jobs", {}) as queue, queue.subscribe() as other:
-            queue.append([b"first"])
-            queue.acknowledge(other, queue.end)
-            if not is_removed:
-                topics.partition(b"jobs", {})
-        assert bool(list(topics)) != is_removed
+        read_by_another(topics, b"first")
         clock.now = called_at
         link.stall()
         async with starting(peer, partition) as seen:
@@ -147,42 +135,32 @@ async def test_a_late_start_reports_a_gap_only_if_others_have_consumed_since_the
 
 
 @both_kinds
-@pytest.mark.parametrize(
-    ("reason", "expected"),
-    [("kept", [b"first"]), ("evicted", [1, b"last"])],
-)
-async def test_a_late_restart_reports_no_gap_if_the_broker_confirms_its_place(
-    partition, reason, expected, clock
-):
-    async with roles.broker(topics := Topics()) as broker, linked(broker.node.address) as link:
-        table_of(topics).tidy()
+async def test_a_late_restart_reports_no_gap_if_the_broker_has_its_offset(partition, clock):
+    async with roles.broker(topics := Topics(None)) as broker, linked(broker.node.address) as link:
         queue = read_by_another(topics, b"earlier")
         async with roles.client(link.address) as peer, subscribe(peer, "jobs"):
             pass
         await until(lambda: queue.absent_count)
-        if reason == "evicted":
-            queue.release_places("a test")
         async with roles.client(link.address) as peer:
             link.stall()
             async with starting(peer, partition) as seen:
                 read_by_another(topics, b"first").append([b"last"])
                 clock.now = 3
                 link.restore()
-    assert seen == expected
+    assert seen == [b"first"]
 
 
 @both_kinds
 async def test_the_place_of_a_failed_attempt_does_not_hide_a_gap(partition):
     async def lose_the_first_reply(stream):
         if wire.is_partitions_query(stream.metadata) or queue.absent_count:
-            return await broker._subscribe(stream)
+            return await broker_parts.serve_subscriber(broker, stream)
         read_by_another(topics, b"first").append([b"last"])
-        with broker._subscribed(stream, queue_of(queue), "client"):
+        with queue.subscribe("client"):
             raise zt.ShuttingDown("the reply is lost")
 
-    async with roles.served(topics := Topics()) as (broker, peer):
+    async with roles.served(topics := Topics(None)) as (broker, peer):
         broker.node.handle_stream("subscribe", lose_the_first_reply)
-        table_of(topics).tidy()
         queue = topics.partition(b"jobs", {})
         async with starting(peer, partition) as seen:
             pass
@@ -193,11 +171,11 @@ async def test_only_the_partitions_of_the_silent_broker_have_a_gap(monkeypatch):
     async def accept_late(stream):
         if stream.metadata["partition"] == b"1":
             await has_begun.wait()
-        await broker._subscribe(stream)
+        await broker_parts.serve_subscriber(broker, stream)
 
     monkeypatch.setattr("ztransport.pubsub._merge._SILENCE_SECONDS", 0.01)
     has_begun, gaps = trio.Event(), []
-    async with roles.served(topics := Topics(partitions=2)) as (broker, peer):
+    async with roles.served(topics := Topics(None, partitions=2)) as (broker, peer):
         broker.node.handle_stream("subscribe", accept_late)
         read_by_another(topics, b"earlier")
         async with subscribe(peer, "jobs", partition="all", on_gap=gaps.append) as jobs:
@@ -208,8 +186,7 @@ async def test_only_the_partitions_of_the_silent_broker_have_a_gap(monkeypatch):
 
 
 async def test_a_stored_position_still_waits_for_a_partition_that_it_never_reached(clock):
-    async with roles.served(topics := Topics(partitions=2)) as (_, peer):
-        table_of(topics).tidy()
+    async with roles.served(topics := Topics(None, partitions=2)) as (_, peer):
         read_by_another(topics, b"first", 1).append([b"last"])
         clock.now = 60
         position = b"*" + bytes(8) + topics.epoch + b"\xff" * 16
@@ -221,11 +198,10 @@ async def test_a_stored_position_still_waits_for_a_partition_that_it_never_reach
 async def test_many_partitions_may_take_longer_to_open_but_only_while_they_are_read(clock):
     async def accept_slowly(stream):
         clock.now += 0.5 if stream.metadata["partition"] == b"1" else 0
-        await broker._subscribe(stream)
+        await broker_parts.serve_subscriber(broker, stream)
 
-    async with roles.broker(topics := Topics(partitions=64)) as broker:
+    async with roles.broker(topics := Topics(None, partitions=64)) as broker:
         broker.node.handle_stream("subscribe", accept_slowly)
-        table_of(topics).tidy()
         for partition, gaps in (("all", []), (1, [None])):
             await until(lambda: not any(one.subscribers_count for one in topics))
             read_by_another(topics, b"first", 1).append([b"last"])

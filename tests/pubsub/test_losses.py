@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.addresses import own_loopback
 from tests.support.waiting import until
 from ztransport.gateway import open_gateway
@@ -36,7 +36,7 @@ class Site:
 
     async def _serve(self, task_status):
         self._stop, self._stopped = trio.Event(), trio.Event()
-        opening = roles.broker(Topics(partitions=3), self.address, drain_timeout=0.2)
+        opening = roles.broker(Topics(None, partitions=3), self.address, drain_timeout=0.2)
         async with opening as self.broker:
             self.address = self.broker.node.address
             task_status.started()
@@ -164,7 +164,7 @@ async def test_a_message_of_the_old_broker_acknowledges_none_of_the_new():
 
 @pytest.mark.parametrize("limit", ["relays_max", "subscribers", "streams_max"])
 async def test_a_limit_that_refuses_one_partition_of_a_new_subscription_is_raised(limit):
-    topics = Topics(partitions=17, subscriptions_max=1 if limit == "subscribers" else 9)
+    topics = Topics(None, partitions=17, subscriptions_max=1 if limit == "subscribers" else 9)
     settings = {"relays_max": 17} if limit == "relays_max" else {}
     limits = zt.Limits(streams_max=16 if limit == "streams_max" else 99)
     async with (
@@ -190,10 +190,10 @@ def test_a_full_partition_gets_one_retry_in_20_ms_and_two_more_for_each_success(
 async def test_many_publishes_at_a_full_partition_are_not_all_sent_again_and_again():
     def count(message):
         attempts.append(trio.current_time())
-        return broker._publish_one(message)
+        return broker_parts.serve_publish(broker, message)
 
     attempts = []
-    async with roles.served(Topics(queue_messages_max=1), drain_timeout=0) as (broker, peer):
+    async with roles.served(Topics(None, queue_messages_max=1), drain_timeout=0) as (broker, peer):
         broker.node.handle("publish", count)
         began = trio.current_time()
         async with trio.open_nursery() as nursery:

@@ -8,6 +8,7 @@ import trio.testing
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.broker_parts import backlog
 from tests.support.waiting import until
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
@@ -22,7 +23,7 @@ def impatience(monkeypatch):
 
 @both_routes
 async def test_each_name_of_a_node_has_its_own_place_and_can_be_declared(is_direct):
-    topics = Topics(subscribers={"jobs": ["client", "client#mailer", "client#index"]})
+    topics = Topics(None, subscribers={"jobs": ["client", "client#mailer", "client#index"]})
     async with (
         roles.broker(topics) as broker,
         roles.gateway(broker.node.address) as gateway,
@@ -44,7 +45,7 @@ async def test_each_name_of_a_node_has_its_own_place_and_can_be_declared(is_dire
 @pytest.mark.parametrize("name", [None, "mailer"])
 async def test_a_second_reader_of_a_name_is_refused_and_disturbs_nobody(first, second, name):
     async with (
-        roles.served(Topics(partitions=2)) as (_, peer),
+        roles.served(Topics(None, partitions=2)) as (_, peer),
         subscribe(peer, "jobs", name=name, partition=first) as jobs,
     ):
         with pytest.raises(zt.ConfigurationError, match=r"already reads.*name=.*durable=False"):
@@ -57,7 +58,7 @@ async def test_a_second_reader_of_a_name_is_refused_and_disturbs_nobody(first, s
 @pytest.mark.usefixtures("impatience")
 async def test_a_name_may_read_other_partitions_topics_and_brokers():
     async with (
-        roles.broker(Topics(partitions=2)) as first,
+        roles.broker(Topics(None, partitions=2)) as first,
         roles.broker() as second,
         zt.open_node(None, cluster=roles.CLUSTER, node_id="shop", tls=None) as node,
         subscribe(peer := await node.connect(first.node.address), "jobs", partition=0),
@@ -88,7 +89,7 @@ async def test_subscribers_that_are_not_durable_need_no_name_and_leave_nothing(
     is_direct, is_cancelled, caplog
 ):
     async with (
-        roles.broker(topics := Topics(partitions=2)) as broker,
+        roles.broker(topics := Topics(None, partitions=2)) as broker,
         roles.gateway(broker.node.address, partitions=2) as gateway,
         roles.client((broker if is_direct else gateway).node.address) as peer,
     ):
@@ -104,7 +105,7 @@ async def test_subscribers_that_are_not_durable_need_no_name_and_leave_nothing(
                     scope.cancel()
                     await trio.sleep_forever()
         await until(lambda: not any(queue.subscribers_count for queue in topics))
-        assert not any(queue.absent_count or len(queue) for queue in topics)
+        assert not any(queue.absent_count or backlog(queue) for queue in topics)
     assert caplog.messages == []
 
 
@@ -114,7 +115,7 @@ async def test_a_start_that_is_cancelled_leaves_no_place_unless_it_is_durable():
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
 
-    async with roles.served(topics := Topics()) as (_, peer):
+    async with roles.served(topics := Topics(None)) as (_, peer):
         queue = topics.partition(b"jobs", {})
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_once_subscribed)

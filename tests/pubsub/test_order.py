@@ -25,7 +25,7 @@ class Site:
     """Servers behind links. The brokers share their queues, which so record the arrival order."""
 
     def __init__(self, nursery, links, rng):
-        self.topics, self._nursery, self._rng = Topics(partitions=12), nursery, rng
+        self.topics, self._nursery, self._rng = Topics(None, partitions=12), nursery, rng
         self.brokers, self.gateways, self._stops = links[:3], links[3:], {}
 
     async def replace(self, link):

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.links import linked
 from tests.support.waiting import until
 from ztransport.pubsub import publish
@@ -54,7 +54,7 @@ class Site:
     """Each gateway has a link in front of it, and one behind. Its own outages strike the first."""
 
     async def open(self, enter):
-        self.topics, self._stop = Topics(), trio.Event()
+        self.topics, self._stop = Topics(None), trio.Event()
         self.backs, self.fronts = [await enter(linked()) for _ in range(2)], []
         self.nursery = await enter(trio.open_nursery())
         await self.nursery.start(self._serve)
@@ -99,7 +99,7 @@ class Site:
                 self._broker.node.handle("publish", self._reply_slowly)
 
     async def _reply_slowly(self, message):
-        offset = self._broker._publish_one(message)
+        offset = broker_parts.serve_publish(self._broker, message)
         await trio.sleep(PAUSE_SECONDS)
         return offset
 

@@ -3,13 +3,13 @@
 import pytest
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.addresses import own_loopback
+from tests.support.broker_parts import backlog
 from tests.support.waiting import until
 from ztransport.broker import OFFSET, open_broker
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
-from ztransport.topics._topics import table_of
 
 SETTINGS = {"cluster": roles.CLUSTER, "node_id": "broker", "tls": None, "drain_timeout": 0}
 both_kinds = pytest.mark.parametrize("partition", [0, "all"])
@@ -45,7 +45,7 @@ async def payloads(subscriber, count):
 
 async def test_a_position_has_the_next_offset_and_the_epoch_even_of_idle_partitions(monkeypatch):
     monkeypatch.setattr("ztransport.pubsub._merge._SILENCE_SECONDS", 3_600)
-    async with roles.served(topics := Topics(partitions=3)) as (_, peer):
+    async with roles.served(topics := Topics(None, partitions=3)) as (_, peer):
         read_by_another(queue(topics, 2), b"", b"")
         parts = (OFFSET.pack(offset) + topics.epoch for offset in (1, 0, 2))
         assert await first_position(peer) == b"*" + b"".join(parts)
@@ -55,11 +55,13 @@ async def test_a_position_has_the_next_offset_and_the_epoch_even_of_idle_partiti
 @pytest.mark.parametrize("dropped", [0, 1, 2])
 async def test_a_position_resumes_under_any_name_and_counts_what_was_dropped(partition, dropped):
     gaps = []
-    async with roles.served(topics := Topics(partitions=2)) as (broker, peer):
-        table_of(topics).tidy()
+    async with roles.served(topics := Topics(None, partitions=2)) as (broker, peer):
         messages = queue(topics)
         options = {"partition": partition, "position": await first_position(peer, partition)}
         read_by_another(messages, *[b"dropped"] * dropped)
+        async with subscribe(peer, "jobs") as jobs:
+            await jobs.unsubscribe()
+        await broker_parts.expire(broker)
         messages.append([b"next"])
         async with (
             roles.client(broker.node.address, "another pod") as other,
@@ -71,7 +73,7 @@ async def test_a_position_resumes_under_any_name_and_counts_what_was_dropped(par
 
 @pytest.mark.parametrize("partitions", [1, 3])
 async def test_the_position_of_partition_0_resumes_the_whole_topic(partitions):
-    async with roles.served(topics := Topics(partitions=partitions)) as (_, peer):
+    async with roles.served(topics := Topics(None, partitions=partitions)) as (_, peer):
         position = await first_position(peer, 0)
         for number in range(partitions):
             queue(topics, number).append([b"next"])
@@ -94,7 +96,7 @@ async def test_a_position_reads_added_partitions_from_their_start_and_reports_a_
     gaps = []
     async with roles.served() as (_, peer):
         options = {"partition": "all", "position": await first_position(peer)}
-    async with roles.served(topics := Topics(partitions=3)) as (_, peer):
+    async with roles.served(topics := Topics(None, partitions=3)) as (_, peer):
         for number in range(3):
             read_by_another(queue(topics, number), b"%d" % number)
         async with subscribe(peer, "jobs", on_gap=gaps.append, **options) as jobs:
@@ -106,9 +108,12 @@ async def test_a_position_reads_added_partitions_from_their_start_and_reports_a_
 async def test_a_whole_topic_outlasts_a_restart_and_reads_added_partitions(
     before, after, partition, caplog
 ):
-    gaps, topics, address = [], Topics(partitions=after), f"{own_loopback()}:0"
+    gaps, topics, address = [], Topics(None, partitions=after), f"{own_loopback()}:0"
     async with (
-        roles.served(Topics(partitions=before), address=address, drain_timeout=0) as (old, peer),
+        roles.served(Topics(None, partitions=before), address=address, drain_timeout=0) as (
+            old,
+            peer,
+        ),
         subscribe(peer, "jobs", partition=partition, on_gap=gaps.append) as jobs,
     ):
         for number in range(before):
@@ -152,7 +157,7 @@ async def test_a_position_keeps_the_partitions_of_an_unreachable_broker():
             return (await anext(jobs)).position
 
     async with (
-        roles.served(topics := Topics(partitions=2)) as (broker, peer),
+        roles.served(topics := Topics(None, partitions=2)) as (broker, peer),
         roles.gateway(broker.node.address, "unix:/nowhere", partitions=2) as gateway,
         roles.client(gateway.node.address) as degraded,
     ):
@@ -167,7 +172,7 @@ async def test_an_exception_of_on_gap_ends_the_subscription_and_consumes_nothing
         raise KeyError
 
     position = b"*" * (partition == "all") + bytes(16)
-    async with roles.served(topics := Topics()) as (_, peer):
+    async with roles.served(topics := Topics(None)) as (_, peer):
         await publish(peer, "jobs", b"")
         with pytest.raises(KeyError):
             async with subscribe(
@@ -175,12 +180,12 @@ async def test_an_exception_of_on_gap_ends_the_subscription_and_consumes_nothing
             ):
                 pass
         await until(lambda: queue(topics).absent_count)
-        assert len(queue(topics)) == 1
+        assert backlog(queue(topics)) == 1
 
 
 @both_kinds
 async def test_a_topic_that_a_restarted_broker_refuses_ends_the_subscription(partition):
-    (topics := Topics(topics_max=1)).partition(b"other", {})
+    (topics := Topics(None, topics_max=1)).partition(b"other", {})
     async with (
         roles.served(address=f"{own_loopback()}:0", drain_timeout=0) as (old, peer),
         subscribe(peer, "jobs", partition=partition) as jobs,

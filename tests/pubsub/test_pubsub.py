@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.addresses import own_loopback
 from tests.support.waiting import until
 from ztransport.broker import open_broker
@@ -45,7 +45,7 @@ def numbered(messages, start=0):
 
 @both_routes
 async def test_messages_arrive_with_their_offsets_in_their_partition(is_direct):
-    async with served(is_direct, Topics(partitions=4)) as (_, peer):
+    async with served(is_direct, Topics(None, partitions=4)) as (_, peer):
         assert [await publish(peer, "jobs", one, key="b") for one in FIVE] == [0, 1, 2, 3, 4]
         async with subscribe(peer, "jobs", partition=1) as jobs:
             assert await take(jobs, 5) == numbered(FIVE)
@@ -79,7 +79,7 @@ async def test_a_subscriber_keeps_its_place_unless_it_unsubscribes(is_direct, en
 async def test_only_a_block_that_ends_normally_with_an_open_message_logs_that(
     ending, partitions, caplog
 ):
-    async with roles.served(Topics(partitions=partitions)) as (_, peer):
+    async with roles.served(Topics(None, partitions=partitions)) as (_, peer):
         await publish(peer, "jobs", b"")
         with suppress(KeyError):
             async with subscribe(peer, "jobs") as jobs:
@@ -136,7 +136,7 @@ async def test_a_subscriber_gets_each_message_once_through_a_gateway_restart():
 async def test_a_lagging_subscriber_finishes_its_backlog_and_holds_a_place_at_the_new_broker():
     gaps = []
     async with trio.open_nursery() as nursery:
-        stop, topics = trio.Event(), Topics()
+        stop, topics = trio.Event(), Topics(None)
 
         async def brokers(task_status):
             async with roles.broker(address=f"{own_loopback()}:0", drain_timeout=0) as first:
@@ -167,7 +167,10 @@ async def test_a_stored_position_shows_how_many_messages_a_full_queue_has_droppe
     async def on_gap(missed):
         gaps.append(missed)
 
-    async with served(True, Topics(queue_messages_max=5), subscriber_hold=0) as (partition, peer):
+    async with served(True, Topics(None, queue_messages_max=5), subscriber_hold=0) as (
+        partition,
+        peer,
+    ):
         with partition.subscribe() as other:
             partition.append(FIVE)
             partition.acknowledge(other, 5)
@@ -181,7 +184,7 @@ async def test_a_stored_position_shows_how_many_messages_a_full_queue_has_droppe
 
 
 async def test_duplicates_from_a_broker_that_ignores_positions_are_dropped(monkeypatch):
-    monkeypatch.setattr("ztransport.broker.Broker._requested_offset", lambda *_: None)
+    monkeypatch.setattr("ztransport.broker._subscriptions.Subscriptions._position", lambda *_: None)
     async with served(True) as (partition, peer):
         partition.append(FIVE)
         position = (3).to_bytes(8, "little") + await peer.request("epoch", b"")
@@ -217,7 +220,7 @@ async def test_publishing_is_retried_only_if_that_is_safe_and_can_help(error, at
 
 @pytest.mark.slow
 async def test_publishing_to_a_full_queue_raises_the_last_error_at_its_timeout():
-    async with served(True, Topics(queue_messages_max=1)) as (_, peer):
+    async with served(True, Topics(None, queue_messages_max=1)) as (_, peer):
         await publish(peer, "jobs", b"m")
         with pytest.raises((zt.Overloaded, zt.DeadlineExceeded)):
             await publish(peer, "jobs", b"m", timeout=0.3)
@@ -252,11 +255,13 @@ async def test_under_asyncio_a_subscriber_resumes_after_a_cut_and_survives_a_can
                 await asyncio.wait_for(anext(jobs), 0.01)
             for _ in range(100):
                 await publish(peer, "jobs", b"m")
+            token.run_sync_soon(broker_parts.cut_streams, broker)
             await until(lambda: partition.absent_count)
             assert await take(jobs, 100) == numbered([b"m"] * 100)
             await jobs.unsubscribe()
 
-    async with roles.broker(credit_timeout=0) as broker:
+    token = trio.lowlevel.current_trio_token()
+    async with roles.broker() as broker:
         partition = broker.topics.partition(b"jobs", {})
         await trio.to_thread.run_sync(asyncio.run, main(broker.node.address))
         assert partition.absent_count == 0

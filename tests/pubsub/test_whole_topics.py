@@ -8,8 +8,9 @@ import trio
 import trio.testing
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.addresses import own_loopback
+from tests.support.broker_parts import backlog
 from tests.support.waiting import until
 from ztransport.broker import open_broker
 from ztransport.pubsub import publish, subscribe
@@ -28,7 +29,7 @@ def short_pauses(monkeypatch):
 @asynccontextmanager
 async def filled(is_direct=True):
     async with (
-        roles.broker(Topics(partitions=3)) as broker,
+        roles.broker(Topics(None, partitions=3)) as broker,
         roles.gateway(broker.node.address, partitions=3) as gateway,
         roles.client((broker if is_direct else gateway).node.address) as peer,
     ):
@@ -58,7 +59,7 @@ async def test_each_partition_keeps_its_order_and_its_place(is_direct, has_faile
         async with subscribe(peer, "jobs", partition="all") as jobs:
             assert by_partition(got + await take(jobs, 9 - len(got))) == NINE
             jobs.acknowledge()
-        await until(lambda: not any(map(len, topics)))
+        await until(lambda: not backlog(*topics))
 
 
 @pytest.mark.parametrize("count", [1, 5])
@@ -103,14 +104,14 @@ async def test_an_unreachable_broker_holds_up_no_other_and_is_read_once_it_is_up
     async with roles.broker(address=f"{own_loopback()}:0") as gone:
         address, settings = gone.node.address, {"cluster": roles.CLUSTER, "tls": None}
     async with (
-        roles.broker(Topics(partitions=6)) as second,
+        roles.broker(Topics(None, partitions=6)) as second,
         roles.gateway(address, second.node.address, partitions=6) as gateway,
         roles.client(gateway.node.address) as peer,
         subscribe(peer, "jobs", partition="all") as jobs,
     ):
         await publish(peer, "jobs", b"odd", partition=1)
         assert await take(jobs, 1) == [b"odd"]
-        topics = Topics(partitions=6)
+        topics = Topics(None, partitions=6)
         async with open_broker(address, node_id="b", topics=topics, drain_timeout=0, **settings):
             await publish(peer, "jobs", b"even", partition=4)
             assert await take(jobs, 1) == [b"even"]
@@ -120,8 +121,8 @@ async def test_an_unreachable_broker_holds_up_no_other_and_is_read_once_it_is_up
 @pytest.mark.parametrize(("has_place", "expected"), [(False, b"first"), (True, b"second")])
 async def test_a_partition_that_is_reached_late_delivers_what_others_have_read(has_place, expected):
     async with (
-        roles.broker(Topics(partitions=2)) as even,
-        roles.served(topics := Topics(partitions=2)) as (odd, direct),
+        roles.broker(Topics(None, partitions=2)) as even,
+        roles.served(topics := Topics(None, partitions=2)) as (odd, direct),
         roles.gateway(even.node.address, odd.node.address, partitions=2) as gateway,
         roles.client(gateway.node.address) as peer,
     ):
@@ -153,7 +154,7 @@ async def test_by_default_a_subscription_reads_every_partition(is_direct):
 async def test_a_topic_of_one_partition_takes_one_stream(monkeypatch):
     async def record(stream):
         asked.append(stream.metadata["partition"])
-        await broker._subscribe(stream)
+        await broker_parts.serve_subscriber(broker, stream)
 
     monkeypatch.setattr("ztransport.pubsub._merge._QUERY_SECONDS", 3_600)
     asked = []
@@ -167,10 +168,10 @@ async def test_a_silent_partition_0_holds_up_no_other(monkeypatch):
     async def ignore_the_first(stream):
         if stream.metadata["partition"] == b"0":
             await trio.sleep_forever()
-        await broker._subscribe(stream)
+        await broker_parts.serve_subscriber(broker, stream)
 
     monkeypatch.setattr("ztransport.pubsub._merge._SILENCE_SECONDS", 0.01)
-    async with roles.served(Topics(partitions=2), drain_timeout=0) as (broker, peer):
+    async with roles.served(Topics(None, partitions=2), drain_timeout=0) as (broker, peer):
         broker.node.handle_stream("subscribe", ignore_the_first)
         await publish(peer, "jobs", b"odd", partition=1)
         async with subscribe(peer, "jobs") as jobs:
@@ -198,7 +199,7 @@ async def test_unsubscribing_from_other_tasks_ends_the_loop_and_leaves_no_place(
                 got += [job]
                 jobs.acknowledge()
         assert sum(one.absent_count + one.subscribers_count for one in topics) == 0
-        assert sum(map(len, topics)) == 9 - count
+        assert backlog(*topics) == 9 - count
 
 
 @pytest.mark.slow
