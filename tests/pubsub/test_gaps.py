@@ -112,11 +112,11 @@ async def test_a_stored_position_before_the_oldest_message_raises_once_except_in
 @any_partitions
 async def test_a_running_subscriber_gets_the_error_from_a_read_and_can_continue(partitions):
     async with served(partitions) as (broker, peer), subscribe(peer, "jobs") as jobs:
-        broker._subscriptions.is_closed = True
+        broker._subscriptions.has_drained = True
         broker_parts.cut_streams(broker)
         await until(lambda: not any(one.subscribers_count for one in broker.topics))
         await others_read(broker, 5)
-        broker._subscriptions.is_closed = False
+        broker._subscriptions.has_drained = False
         counts = []
         while sum(counts) < 5 * partitions:
             with pytest.raises(zt.Rejected, match="were dropped") as caught:
@@ -147,11 +147,11 @@ async def test_a_view_that_is_overrun_raises_only_if_it_has_passed_a_position(pa
             "raises": {"position": b"*" + (bytes(8) + broker.topics.epoch) * partitions},
         }
         async with subscribe(peer, "jobs", durable=False, **options[kind]) as jobs:
-            broker._subscriptions.is_closed = True
+            broker._subscriptions.has_drained = True
             broker_parts.cut_streams(broker)
             await until(lambda: not broker_parts.streams(broker))
             await others_read(broker, 5)
-            broker._subscriptions.is_closed = False
+            broker._subscriptions.has_drained = False
             for number in range(partitions):
                 await publish(peer, "jobs", b"next", partition=number)
             got, raised = [], 0

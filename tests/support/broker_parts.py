@@ -5,7 +5,7 @@ import ztransport as zt
 
 def streams(broker):
     """Return the subscribers' streams that a broker serves."""
-    return list(broker._subscriptions._senders)
+    return list(broker._subscriptions.senders)
 
 
 def cut_streams(broker):
