@@ -1,5 +1,6 @@
 """The store's format, and what it keeps across a restart."""
 
+import json
 import sqlite3
 import stat
 from contextlib import closing
@@ -127,3 +128,10 @@ async def test_a_program_opens_its_directory_again_once_its_broker_has_ended(tmp
     with pytest.raises(zt.ConfigurationError, match="closed"):
         async with roles.broker(broker.topics):
             pass
+
+
+def test_a_subscriber_without_a_name_is_not_stored_and_so_cannot_outlast_a_crash(on_disk):
+    with on_disk().partition(b"t", {}).subscribe():
+        with closing(sqlite3.connect(on_disk.directory / "topics.sqlite")) as database:
+            ((state,),) = database.execute("SELECT state FROM states WHERE id = 1")
+        assert json.loads(state)["names"] == {}

@@ -1,6 +1,7 @@
 """A partition, checked against a model under random operations, and its public interface."""
 
 import random
+from array import array
 
 import pytest
 import trio
@@ -151,3 +152,13 @@ async def test_a_broker_ends_while_another_node_of_its_loop_stays_open(opened):
         for offset in range(2):
             async with roles.served(topics) as (_, peer):
                 assert await publish(peer, "t", b"tea") == offset
+
+
+def test_a_buffer_is_copied_and_anything_else_is_refused_before_it_reaches_a_commit(opened):
+    partition, buffer = opened().partition(b"t", {}), array("H", [1, 1])
+    for batch in ["text"], b"no list":
+        with pytest.raises(TypeError):
+            partition.append(batch)
+    partition.append([buffer])
+    buffer[0] = 0
+    assert partition.read(0, 9) == [array("H", [1, 1]).tobytes()]

@@ -61,8 +61,6 @@ def _describe(log: Log, now: float) -> dict[str, object]:
 
 def samples(table: Table, layouts: Layouts) -> Iterator[tuple[str, tuple[str, ...], float]]:
     """Yield the gauges and counters of the topics for `ztransport.metrics`."""
-    if table.store.failure is not None:
-        return
     logs, declared = table.logs.values(), table.rules.declared
     backlogs = [log.subscribers.backlog() for log in logs]
     absent = {name.key for log in logs for name in log.subscribers.absent()}

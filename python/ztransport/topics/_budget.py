@@ -20,7 +20,7 @@ from ztransport.topics._rules import Rules, next_search
 from ztransport.topics._store import OFFSET_MAX, Store
 
 _CUT_BYTES: Final = 4 << 20  # A transaction that deleted more would delay the publishers.
-_NO_SPACE: Final = "the message exceeds the space that is left: check the disk and the limits"
+_NO_SPACE: Final = "the message exceeds the space that is left: raise the broker's limits"
 
 _logger = logging.getLogger("ztransport.broker")
 
@@ -36,6 +36,7 @@ class Budget:
         self._has_queue_limits = min(rules.queue_messages_max, rules.queue_bytes_max) < math.inf
         self._overhead, self._cut_bytes = store.overhead, min(_CUT_BYTES, rules.bytes_max // 64 + 1)
         self.free, self._search_at, self._warnings = 0, 0.0, Throttle(REPEAT_SECONDS)
+        self._is_disk_short = False
 
     def append(self, log: Log, batch: Sequence[bytes], size: int) -> int:
         """Accept as many messages as fit, and return their number. ``size`` is that of all."""
@@ -100,15 +101,20 @@ class Budget:
 
     def refusal(self, log: Log) -> zt.Overloaded:
         """Return the error for a message that `append` has not accepted."""
-        cause = _cause(log.topic, [log] if self._has_queue_limits else log.topic.logs.values())
+        topic = log.topic
+        if time.monotonic() >= topic.refusal[0]:
+            logs = [log] if self._has_queue_limits else topic.logs.values()
+            topic.refusal = next_search(len(logs)), _cause(topic, logs)
+        cause = topic.refusal[1] + "; or free space on the broker's disk" * self._is_disk_short
         if self._warnings.allows():
-            _logger.warning("the publishers of %r are refused: %s", log.topic.name, cause)
+            _logger.warning("the publishers of %r are refused: %s", topic.name, cause)
         return zt.Overloaded(f"{refusals.QUEUE_FULL} ({cause})").passed_on()
 
     def review(self, topics: Collection[Topic]) -> None:
         """Measure the free space, and log each topic whose backlog has passed half of its share."""
         used, backlogs = sum(topic.size for topic in topics), Counter[Topic]()
         self.free = int(min(self._rules.bytes_max - used, self._store.space()))
+        self._is_disk_short = self.free < int(self._rules.bytes_max - used)
         for log in self._logs.values() if 3 * used > self.free else ():
             count = log.end - log.subscribers.floor()
             backlogs[log.topic] += log.size * count // max(1, log.next - log.begin)

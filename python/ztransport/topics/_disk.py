@@ -1,6 +1,7 @@
 """The store on disk: one SQLite file, with a row for each batch and for each partition."""
 
 import json
+import logging
 import os
 import sqlite3
 import struct
@@ -12,6 +13,7 @@ from itertools import accumulate, chain, pairwise
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
+from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
 from ztransport.topics import _store
 from ztransport.topics._directory import PAGE_BYTES, RESTORE, Directory, empty_wal
 from ztransport.topics._store import OFFSET_BITS, OFFSET_MAX, Batch, DiskFull, Head, State
@@ -35,7 +37,7 @@ class DiskStore(_store.Store):
     is_durable, overhead = True, 64
 
     def __init__(self, path: Path) -> None:
-        self._directory = Directory(path)
+        self._directory, self._warnings = Directory(path), Throttle(REPEAT_SECONDS)
         self._writer, self.checkpoint = self._directory.writer, self._directory.serial
 
     def close(self) -> None:
@@ -121,6 +123,8 @@ class DiskStore(_store.Store):
                 self._writer.rollback()
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_FULL:
                 raise self._fail(error) from error
+            if self._warnings.allows():
+                logging.getLogger("ztransport.broker").warning("the disk is full: free some space")
             empty_wal(self._writer)  # The next commit can then reuse the log's space.
             raise DiskFull from error
 

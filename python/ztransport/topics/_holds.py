@@ -37,6 +37,7 @@ class Name:
     has_read: bool = True  # False for a declared name that has never subscribed here.
     is_held: bool = True  # False if it has been given up, or has unsubscribed.
     is_closed: bool = False  # It has unsubscribed, so its offset only marks what it has had.
+    is_anonymous: bool = False  # It is not stored, because it cannot return after a crash.
     streams: int = 0
     known_since: float = 0.0
     left_at: float = 0.0

@@ -67,7 +67,7 @@ def begin_serving(table: Table, due: Notifier, hold: float | None, grace: float)
     """Hand a table to a broker, which must then run `serve`. All timers begin again."""
     if table.commits.due or table.store.is_closed:
         raise zt.ConfigurationError("these topics are closed or in use: give the broker new Topics")
-    table.commits.due, table.was_served = due, True
+    table.commits.due, table.has_ended = due, False
     table.rules.set_timers(hold, grace, trio.lowlevel.current_clock().current_time)
     for log in table.logs.values():
         for name in log.subscribers.names.values():
@@ -78,29 +78,23 @@ async def serve(table: Table, due: Notifier) -> None:
     """Commit and tidy until cancelled, and then store what is left."""
     try:
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(_expire_each_second, table)
             tasks.start_soon(_tidy_each_second, table)
             await table.commits.serve(due)
             tasks.cancel_scope.cancel()
     finally:
-        table.commits.due = table.store.on_failure = None
+        table.commits.due, table.store.on_failure, table.has_ended = None, None, True
         table.commits.request()
         table.commits.save_moved()
 
 
-async def _expire_each_second(table: Table) -> None:
-    with suppress(StorageError):  # The store has reported it.
-        while True:
-            await trio.sleep(1)
-            await table.budget.expire()
-
-
 async def _tidy_each_second(table: Table) -> None:
-    with suppress(StorageError):
+    with suppress(StorageError):  # The store has reported it.
         for second in itertools.count(1):
             await trio.sleep(1)
             for log in table.logs.values() if table.rules.grace < math.inf else ():
                 log.subscribers.end_grace()
+            with trio.move_on_after(0.2):  # The offsets must not wait for a long deletion.
+                await table.budget.expire()
             if not second % 60:
                 table.remove_unused()
             table.budget.review(table.topics.values())

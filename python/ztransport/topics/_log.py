@@ -35,6 +35,7 @@ class Topic:
     holders: int = 0  # The number of committed offsets for which messages wait.
     is_viewed: bool = False
     is_half_full: bool = False
+    refusal: tuple[float, str] = 0.0, ""  # Until when its last cause serves, and that cause.
 
     @property
     def is_live(self) -> bool:

@@ -44,4 +44,4 @@ class Rules:
 
 def next_search(partitions: int) -> float:
     """Return when a full broker may search its partitions again, instead of for each refusal."""
-    return time.monotonic() + max(0, partitions - 256) * 50e-6
+    return time.monotonic() + max(0, partitions - 32) * 100e-6

@@ -58,9 +58,8 @@ class Subscribers(Holds):
                 self.add(Name(key, start, has_read=False))
 
     def state(self) -> State:
-        names = {
-            n.key: {field: getattr(n, field) for field in _STORED} for n in self.names.values()
-        }
+        kept = (name for name in self.names.values() if not name.is_anonymous)
+        names = {name.key: {field: getattr(name, field) for field in _STORED} for name in kept}
         return {"consumed": self.consumed, "consumed_at": self._consumed_at, "names": names}
 
     def check_position(self, key: str | None, position: int) -> None:
@@ -147,7 +146,7 @@ class Subscribers(Holds):
     def acknowledge(self, cursor: Cursor, offset: int) -> None:
         """Record progress. A stream's first call also confirms that it has reported its loss."""
         start, cursor.offset = cursor.offset, max(cursor.offset, offset)
-        if (name := self.names.get(cursor.name or "")) is None or name.is_closed:
+        if (name := self.names.get(cursor.name or "")) is None:
             return
         if cursor.lost:
             cursor.lost, name.reported, self.consumed = 0, start, max(self.consumed, start)
@@ -157,5 +156,5 @@ class Subscribers(Holds):
             now = self.log.topic.acknowledged_at[name.key] = self.rules.now()
             if offset > self.consumed:
                 self.consumed, self._consumed_at = offset, now
-            if not name.is_held:
+            if not (name.is_held or name.is_closed):
                 self.hold_again(name)

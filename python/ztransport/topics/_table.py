@@ -23,7 +23,8 @@ class Table:
     """The implementation of `Topics`."""
 
     def __init__(self, store: Store, rules: Rules) -> None:
-        self.store, self.rules, self.was_served = store, rules, False
+        self.store, self.rules = store, rules
+        self.has_ended = False  # Whether a broker has served the topics, and has ended.
         self.topics: dict[bytes, Topic] = {}
         self.logs: dict[int, Log] = {}  # By their ids in the store.
         # New partitions start at `origin`, the highest end of any removed one, to reuse no offset.
