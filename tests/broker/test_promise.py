@@ -136,6 +136,8 @@ def test_a_timer_gives_up_on_a_name_which_learns_its_loss_after_a_restart(served
                 clock.jump(1)
                 await trio.testing.wait_all_tasks_blocked()
             await roles.publish(shop, b"orders", FIVE)
+            clock.jump(1)
+            await until(lambda: broker.topics.partition(b"orders", {}).begin == 5)
         async with served(**limits) as (broker, shop):
             assert await read(broker, "mailer", 1, on_gap=gaps.append) == [5]
 
