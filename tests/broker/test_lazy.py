@@ -46,7 +46,9 @@ async def following(topics):
 @pytest.mark.parametrize("bounds", [{}, {"queue_bytes_max": math.inf}])
 async def test_a_subscriber_that_keeps_up_acknowledges_a_few_times_a_second(monkeypatch, bounds):
     calls, acknowledge = [], Subscribers.acknowledge
-    monkeypatch.setattr(Subscribers, "acknowledge", lambda *given: calls.append(acknowledge(*given)))
+    monkeypatch.setattr(
+        Subscribers, "acknowledge", lambda *given: calls.append(acknowledge(*given))
+    )
     began = time.monotonic()
     async with following(Topics(None, **bounds)) as (_, partition, pass_one):
         for _ in range(100):

@@ -84,8 +84,6 @@ async def test_subscribers_keep_their_offsets_when_their_gateway_stops():
             assert await consume_all(broker.node.address, node_id) == (0, FIVE)
 
 
-
-
 async def test_a_lost_subscribers_offset_survives_a_broker_restart():
     topics = Topics(None)
     async with roles.broker(topics) as broker:

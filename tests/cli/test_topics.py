@@ -12,6 +12,7 @@ from tests.support import roles
 from tests.support.commands import ztransport
 from tests.support.servers import PLAINTEXT
 from tests.support.waiting import until
+from ztransport.cli._topic_summary import Subscriber, Topic, table
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 
@@ -58,13 +59,21 @@ async def test_lags_are_summed_over_partitions_and_brokers():
         assert (found["orders"]["unread"], found["unread\x1b"]["unread"]) == (0, 1)
         assert lags((await listed(even.node.address))["orders"])["mailer"] == ("absent", 2)
         lines = (await topics(address)).stdout.splitlines()
-    assert lines[0].split()[:5] == ["TOPIC", "STORED", "SUBSCRIBER", "STATE", "LAG"]
-    assert [line.split()[2:6] for line in lines[1:]] == [
-        ["billing", "connected", "4", "12B"],
-        ["mailer", "absent", "4", "12B"],
-        ["-", "unread", "1", "-"],
+    assert lines[0].split("\t")[:4] == ["TOPIC", "SUBSCRIBER", "LAG", "STATE"]
+    assert [line.split("\t")[1:5] for line in lines[1:]] == [
+        ["billing", "4", "connected", "12B"],
+        ["mailer", "4", "absent", "12B"],
+        ["-", "1", "unread", "-"],
     ]
     assert "\x1b" not in lines[3]
+
+
+def test_a_terminal_gets_aligned_columns():
+    mailer = Subscriber("mailer", "absent", False, 1_200, 3 << 19, 90)
+    assert table([Topic("orders", 1 << 30, 0, 0, 0, [mailer])], is_aligned=True).splitlines() == [
+        "TOPIC   SUBSCRIBER   LAG  STATE   LAG SIZE    IDLE  STORED",
+        "orders  mailer      1200  absent    1.5MiB  1.5min  1.0GiB",
+    ]
 
 
 async def test_forgetting_a_name_keeps_the_messages_of_others():

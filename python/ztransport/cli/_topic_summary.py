@@ -13,8 +13,8 @@ from ztransport.cli._topic_admin import Row, is_awaited
 _STATES: Final = ("connected", "absent", "given_up")
 """A subscriber's states, from best to worst. Its summary has the worst of its partitions."""
 
-_HEADER: Final = ("TOPIC", "STORED", "SUBSCRIBER", "STATE", "LAG", "LAG SIZE", "IDLE")
-_ALIGNMENTS: Final = "<><<>>>"
+_HEADER: Final = ("TOPIC", "SUBSCRIBER", "LAG", "STATE", "LAG SIZE", "IDLE", "STORED")
+_ALIGNMENTS: Final = "<<><>>>"
 
 _SIZES: Final = {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10}
 _TIMES: Final = {"d": 86_400, "h": 3_600, "min": 60}
@@ -81,22 +81,28 @@ def _grouped(rows: Sequence[Row], key: str) -> list[tuple[str, list[Row]]]:
     return sorted(groups.items())
 
 
-def table(topics: Sequence[Topic]) -> str:
-    """Return a line for each subscriber, and one for the messages that wait for a first one."""
+def table(topics: Sequence[Topic], *, is_aligned: bool) -> str:
+    """Return a line for each subscriber, and one for the messages that wait for a first one.
+
+    The columns are aligned for a terminal, or else separated by tabs, since names may have spaces.
+    """
     rows = [_HEADER, *(row for topic in topics for row in _rows(topic))]
+    if not is_aligned:
+        return "\n".join(map("\t".join, rows))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     layout = "  ".join(f"{{:{side}{n}}}" for side, n in zip(_ALIGNMENTS, widths, strict=True))
     return "\n".join(layout.format(*row) for row in rows)
 
 
 def _rows(topic: Topic) -> Iterator[tuple[str, ...]]:
-    start = printable(topic.topic), _rounded(topic.stored_bytes, _SIZES, "B")
+    name, stored = printable(topic.topic), _rounded(topic.stored_bytes, _SIZES, "B")
     for one in topic.subscribers:
         size, idle = _rounded(one.lag_bytes, _SIZES, "B"), _rounded(one.idle_seconds, _TIMES, "s")
-        yield *start, printable(one.name), one.state, str(one.lag), size, idle
+        yield name, printable(one.name), str(one.lag), one.state, size, idle, stored
     if topic.unread or not topic.subscribers:
         state = "unread" if topic.unread else "viewed" if topic.views else "-"
-        yield *start, "-", state, str(topic.unread), "-", _rounded(topic.idle_seconds, _TIMES, "s")
+        idle = _rounded(topic.idle_seconds, _TIMES, "s")
+        yield name, "-", str(topic.unread), state, "-", idle, stored
 
 
 def _rounded(value: float, units: dict[str, int], smallest: str) -> str:
