@@ -19,7 +19,6 @@ from tests.support.names import named_stream
 from tests.support.waiting import until
 from ztransport import serving
 from ztransport._broker import refusals
-from ztransport.broker import open_broker
 from ztransport.certs import create_authority
 from ztransport.gateway import open_gateway
 from ztransport.metrics import Collector
@@ -235,10 +234,10 @@ async def test_a_gateway_connects_to_a_broker_that_starts_late_and_uses_the_rest
         gateway = await stack.enter_async_context(roles.gateway(*addresses, partitions=2))
         peer = await stack.enter_async_context(roles.client(gateway.node.address))
         broker.node.handle("who", replying(b"0"))
-        async with open_broker(absent, cluster="another", node_id="late", tls=None):
+        async with roles.broker(address=absent, cluster="another", node_id="late"):
             await until(lambda: isinstance(gateway.brokers.away[1], zt.WrongCluster))
         assert await peer.request("who", b"") == b"0"
-        async with open_broker(absent, cluster=roles.CLUSTER, node_id="late", tls=None) as late:
+        async with roles.broker(address=absent, node_id="late") as late:
             late.node.handle("who", replying(b"1"))
             await until(lambda: not gateway.brokers.away)
             assert await peer.request("who", b"", metadata={"partition": b"1"}) == b"1"

@@ -24,7 +24,7 @@ async def draining(*, is_announced=False):
     """Yield a gateway whose broker has sent GOAWAY, a client, and a function to end the drain."""
     replies = []
     async with (
-        open_broker(f"{own_loopback()}:0", **SETTINGS) as broker,
+        open_broker(f"{own_loopback()}:0", topics=Topics(None), **SETTINGS) as broker,
         roles.gateway(broker.node.address) as gateway,
         roles.client(gateway.node.address) as peer,
         trio.open_nursery() as tasks,

@@ -351,7 +351,7 @@ async def test_a_drain_lets_a_subscriber_make_calls_until_its_block_ends(partiti
         async with trio.open_nursery() as nursery:
             await nursery.start(work)
             assert await node.drain(HANG_SECONDS)
-        await until(lambda: backlog(*topics) == 5)
+        await until(lambda: backlog(*topics) == 5 + 1)  # The result waits too.
 
 
 @pytest.mark.parametrize("is_acknowledged", [True, False])

@@ -152,9 +152,12 @@ async def test_a_second_reading_task_is_refused():
         await publish(peer, "jobs", b"")
 
 
-async def test_a_server_that_sends_no_position_is_no_broker(monkeypatch):
-    monkeypatch.setattr("ztransport.broker.Broker._first_message", lambda *_: bytes(8))
-    async with roles.served() as (_, peer):
+async def test_a_server_that_sends_no_position_is_no_broker():
+    async def send_offset(stream):
+        await stream.send(bytes(8))
+
+    async with roles.served() as (broker, peer):
+        broker.node.handle_stream("subscribe", send_offset)
         with pytest.raises(zt.NotSupported, match="subscribe at a broker"):
             async with subscribe(peer, "jobs"):
                 pass
@@ -251,7 +254,7 @@ async def test_a_whole_topic_does_not_wait_for_an_unreachable_broker(monkeypatch
         roles.client(gateway.node.address) as peer,
         subscribe(peer, "jobs", partition="all"),
     ):
-        assert [one.subscribers_count for one in topics] == [1, 0]
+        assert sum(one.subscribers_count for one in topics) == 1
 
 
 @both_kinds

@@ -147,7 +147,9 @@ async def test_a_stream_that_a_stopping_gateway_has_forwarded_is_not_retry_safe(
         gateway, front, _ = hops[0]
         stream = await group.peers[front.address].open_stream("publish", b"jobs")
         await stream.send_many(messages)
-        await until(lambda: queued(broker) == messages)
+        await until(
+            lambda: gateway.relays_count and list(broker.topics) and queued(broker) == messages
+        )
         gateway.stop_relays()
         with pytest.raises(zt.ShuttingDown) as caught:
             await anext(stream)

@@ -58,14 +58,14 @@ async def test_dropped_messages_raise_once_for_all_partitions(partitions, grace)
 
 
 @pytest.mark.parametrize("has_position", [False, True])
-async def test_the_place_that_a_failed_start_leaves_fails_no_further_start(has_position):
+async def test_each_loss_fails_only_one_start(has_position):
     async with served() as (broker, peer):
         options = {"position": bytes(8) + broker.topics.epoch} if has_position else {}
         has_failed = []
-        for _ in range(4):
+        for count in (5, 0, 5, 0, 0):
             has_failed.append(await run(broker, peer, **options) is not None)
-            await others_read(broker, 5)
-    assert has_failed == [False, True, False, True]
+            await others_read(broker, count)
+    assert has_failed == [False, True, False, True, False]
 
 
 async def test_on_gap_gets_every_loss_instead():

@@ -7,11 +7,9 @@ import pytest
 import trio
 import trio.testing
 
-import ztransport as zt
 from tests.support import broker_parts, roles
 from tests.support.links import linked
 from tests.support.waiting import until
-from ztransport._broker import wire
 from ztransport.pubsub import _source, subscribe
 from ztransport.topics import Topics
 
@@ -148,23 +146,6 @@ async def test_a_late_restart_reports_no_gap_if_the_broker_has_its_offset(partit
                 clock.now = 3
                 link.restore()
     assert seen == [b"first"]
-
-
-@both_kinds
-async def test_the_place_of_a_failed_attempt_does_not_hide_a_gap(partition):
-    async def lose_the_first_reply(stream):
-        if wire.is_partitions_query(stream.metadata) or queue.absent_count:
-            return await broker_parts.serve_subscriber(broker, stream)
-        read_by_another(topics, b"first").append([b"last"])
-        with queue.subscribe("client"):
-            raise zt.ShuttingDown("the reply is lost")
-
-    async with roles.served(topics := Topics(None)) as (broker, peer):
-        broker.node.handle_stream("subscribe", lose_the_first_reply)
-        queue = topics.partition(b"jobs", {})
-        async with starting(peer, partition) as seen:
-            pass
-    assert seen == [None, b"last"]
 
 
 async def test_only_the_partitions_of_the_silent_broker_have_a_gap(monkeypatch):

@@ -2,42 +2,53 @@
 
 import itertools
 import random
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import pytest
 import trio
 
 import ztransport as zt
-from tests.support import roles
+from tests.support import broker_parts, roles
 from tests.support.links import linked
 from tests.support.waiting import until
 from ztransport.broker import open_broker
 from ztransport.gateway import Gateway, open_brokers
 from ztransport.gateway._server import RELAYS_MAX
 from ztransport.pubsub import publish
-from ztransport.topics import Topics
+from ztransport.topics import Topics, partition_of
 
 LIMITS = zt.Limits(request_window_count=64, redial_base_ms=2, redial_cap_ms=10)
 
 
 class Site:
-    """Servers behind links. The brokers share their queues, which so record the arrival order."""
+    """Servers behind links. The brokers record what they confirm in shared queues, in order."""
 
     def __init__(self, nursery, links, rng):
-        self.topics, self._nursery, self._rng = Topics(None, partitions=12), nursery, rng
+        self.queues, self._nursery, self._rng = [[] for _ in range(12)], nursery, rng
         self.brokers, self.gateways, self._stops = links[:3], links[3:], {}
 
     async def replace(self, link):
         """Start a server at a link, and let its predecessor stop gracefully."""
         if link in self.brokers:
-            opening = roles.broker(self.topics, limits=LIMITS)
+            opening = self._recording_broker()
         else:
             addresses = [one.address for one in self.brokers[: self._rng.randint(1, 3)]]
             opening = roles.gateway(*addresses, partitions=12, limits=LIMITS)
         earlier = self._stops.get(link, trio.Event())
         link.server, self._stops[link] = await self._nursery.start(self._serve, opening)
         earlier.set()
+
+    @asynccontextmanager
+    async def _recording_broker(self):
+        def record(message):
+            reply = broker_parts.serve_publish(broker, message)
+            self.queues[partition_of(message.metadata, 12)].append(message.payload)
+            return reply
+
+        async with roles.broker(Topics(None, partitions=12), limits=LIMITS) as broker:
+            broker.node.handle("publish", record)
+            yield broker
 
     async def _serve(self, opening, task_status):
         async with opening as server:
@@ -88,7 +99,7 @@ async def test_no_message_is_reordered_or_queued_twice(seed, gateways, clients, 
             await site.disturb()
         await until(partial(have_ended, 3_600))
         nursery.cancel_scope.cancel()
-    queues = [one.read(one.begin, len(one)) for one in site.topics]
+    queues = site.queues
     queued = list(itertools.chain(*queues))
     assert len(queued) == len(set(queued))
     assert confirmed <= set(queued)
@@ -170,7 +181,7 @@ async def test_a_restarted_broker_on_a_unix_socket_gets_messages_without_refusal
         roles.client(gateway.node.address) as peer,
     ):
         for _ in range(2):
-            async with broker() as opened:
+            async with broker(topics=Topics(None)) as opened:
                 await until(lambda: opened.node.statistics().received.requests.messages)  # layout
                 await publish(peer, "t", b"")
                 faults = peer.statistics().received.faults.messages

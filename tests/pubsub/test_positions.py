@@ -141,7 +141,7 @@ async def test_messages_that_arrived_before_a_restart_precede_its_gap(partition,
         await peer.request("epoch", b"")
         await old.node.aclose()
         await until(lambda: not peer.is_up)
-        async with open_broker(old.node.address, **SETTINGS):
+        async with open_broker(old.node.address, topics=Topics(None), **SETTINGS):
             await publish(peer, "jobs", b"new")
             while b"new" not in seen:
                 seen.append((await anext(jobs)).payload)

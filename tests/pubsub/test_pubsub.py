@@ -90,7 +90,8 @@ async def test_only_a_block_that_ends_normally_with_an_open_message_logs_that(
                     raise KeyError
                 elif ending == "unsubscribed":
                     await jobs.unsubscribe()
-    is_logged = ["offset 0 of 'jobs'" in one and "acknowledge()" in one for one in caplog.messages]
+    logged = [one.message for one in caplog.records if one.name == "ztransport.pubsub"]
+    is_logged = ["offset 0 of 'jobs'" in one and "acknowledge()" in one for one in logged]
     assert is_logged == [True] * (ending == "left")
 
 
@@ -178,6 +179,7 @@ async def test_a_stored_position_shows_how_many_messages_a_full_queue_has_droppe
                 position = (await anext(jobs)).position
             await until(lambda: partition.absent_count)
             partition.append(FIVE)
+            await broker_parts.expire(partition)
             async with subscribe(peer, "jobs", position=position, on_gap=on_gap) as jobs:
                 assert (gaps, await take(jobs, 1)) == ([4], [(b"0", 5)])
     assert "4 were dropped" in caplog.text

@@ -27,7 +27,7 @@ def backlog(*partitions):
     return sum(one.end - one._log.subscribers.committed() for one in partitions)
 
 
-async def expire(broker):
-    """Delete the acknowledged messages now, which a broker does once a second."""
-    broker._table.commits.settle()
-    await broker._table.budget.expire()
+async def expire(owner):
+    """Delete the acknowledged messages of a broker or a partition now, and not in a second."""
+    owner._table.commits.settle()
+    await owner._table.budget.expire()
