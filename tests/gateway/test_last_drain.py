@@ -82,7 +82,7 @@ async def test_a_node_that_serves_again_after_its_brokers_drain_gets_messages():
     ):
         await until(lambda: broker._layouts._layouts)
         await broker.drain(HANG_SECONDS)
-        Broker(broker.node, Topics(None), None)
+        Broker(broker.node, Topics(None))
         assert [await publish(peer, "orders", b"") for _ in range(3)] == [0, 1, 2]
 
 
