@@ -15,6 +15,7 @@ from prometheus_client import CollectorRegistry
 import ztransport as zt
 from tests.support import roles
 from tests.support.addresses import free_port
+from tests.support.broker_parts import backlog
 from tests.support.names import named_stream
 from tests.support.waiting import until
 from ztransport import serving
@@ -144,11 +145,11 @@ async def test_the_broker_keeps_a_message_until_the_client_behind_the_gateway_ac
                 received += batch
                 if received[1:] == FIVE:
                     break
-            assert partition.begin == 0
+            assert backlog(partition) == 5
             stream.acknowledge(1 + 3)
-            await until(lambda: partition.begin == 3)
+            await until(lambda: backlog(partition) == 2)
             stream.acknowledge(1 + 5)
-            await until(lambda: partition.begin == 5)
+            await until(lambda: backlog(partition) == 0)
 
 
 async def test_a_full_queue_error_passes_the_gateway_with_the_exact_acknowledged_count() -> None:

@@ -226,6 +226,16 @@ async def test_the_end_of_a_block_sends_the_acknowledgement_of_a_stream_that_has
     assert "have not reached" not in caplog.text
 
 
+async def test_the_end_of_a_block_acknowledges_a_message_whose_stream_was_replaced_meanwhile():
+    async with roles.served(topics := filled()) as (broker, peer):
+        async with subscribe(peer, "jobs") as jobs:
+            await cut_streams(broker, peer)
+            await anext(jobs)
+            await until(lambda: broker_parts.streams(broker) and not jobs._merge._opening)
+            jobs.acknowledge()
+        assert await next_run(peer, topics) == [1, 2, 3, 4, 5]
+
+
 @pytest.mark.parametrize("is_unsent", [False, True])
 async def test_the_end_of_a_block_waits_for_a_lost_broker_only_with_an_unsent_acknowledgement(
     is_unsent, caplog, monkeypatch

@@ -293,6 +293,8 @@ def test_a_drain_does_not_wait_for_the_thread_that_calls_it(node, peer):
         take(jobs, 1)
         assert node.drain(HANG_SECONDS / 2)
         assert list(jobs) == []
+        with pytest.raises(zt.Closed, match="unsubscribe before the drain"):
+            jobs.unsubscribe()
 
 
 @pytest.mark.slow

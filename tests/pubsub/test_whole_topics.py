@@ -122,7 +122,7 @@ async def test_an_unreachable_broker_holds_up_no_other_and_is_read_once_it_is_up
 async def test_a_partition_that_is_reached_late_delivers_what_others_have_read(has_place, expected):
     async with (
         roles.broker(Topics(None, partitions=2)) as even,
-        roles.served(topics := Topics(None, partitions=2)) as (odd, direct),
+        roles.served(topics := Topics(None, partitions=2, retention=3_600)) as (odd, direct),
         roles.gateway(even.node.address, odd.node.address, partitions=2) as gateway,
         roles.client(gateway.node.address) as peer,
     ):

@@ -142,10 +142,9 @@ class Subscriber:
     def unsubscribe(self) -> None:
         """Delete the committed offset and end the iteration. Waits for an unreachable broker.
 
-        Any thread may call it. It acknowledges nothing.
+        Any thread may call it. It acknowledges nothing, and raises `Closed` after a drain.
         """
-        if not self._ahead.is_closed:
-            self._ahead.unsubscribe()
+        self._ahead.unsubscribe()
 
     def _warn_of_unacknowledged(self, topic: str) -> None:
         self._outstanding.warn(topic)

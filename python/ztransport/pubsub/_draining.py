@@ -24,9 +24,10 @@ def ending_in_drain(
         if merge.is_closed:
             return False
         merge.stop_deliveries()
-        is_busy = merge.is_program_busy and owner not in excused
+        is_busy = merge.is_unsubscribing or (merge.is_program_busy and owner not in excused)
         if has_unacknowledged() or is_busy or merge.resend_acknowledgements():
             return True
+        merge.is_drained = True
         merge.close()
         return False
 

@@ -213,7 +213,10 @@ class ReadAhead:
 
     def unsubscribe(self) -> None:
         """Delete the committed offset at the broker."""
-        self.loop.run(self._unsubscribe)
+        if self.is_closed:
+            self._merge.check_not_drained()
+        else:
+            self.loop.run(self._unsubscribe)
 
     async def _unsubscribe(self) -> None:
         self._flush()

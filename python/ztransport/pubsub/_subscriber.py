@@ -149,7 +149,8 @@ class Subscriber:
     async def unsubscribe(self) -> None:
         """Delete the committed offset and end the iteration. Waits for an unreachable broker.
 
-        Any task of the same event loop may call it. It acknowledges nothing.
+        Any task of the same event loop may call it. It acknowledges nothing, and raises `Closed`
+        after a drain.
         """
         await self._merge.unsubscribe()
 
