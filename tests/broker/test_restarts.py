@@ -10,6 +10,7 @@ import trio.testing
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.addresses import own_loopback
 from tests.support.waiting import until
 from ztransport.broker import open_broker
 from ztransport.pubsub import publish, subscribe
@@ -29,7 +30,7 @@ async def offsets(subscriber, count):
 
 
 def disagreeing(broker):
-    return next(value for name, _, value in broker._samples() if "disagreeing" in name)
+    return next(value for name, _, value in broker.node._server_samples() if "disagreeing" in name)
 
 
 @pytest.mark.slow
@@ -124,18 +125,24 @@ async def test_unsubscribing_from_another_task_outlasts_an_outage(partition):
     async def read():
         assert [job async for job in jobs] == []
 
-    topics = Topics(None, partitions=2)
+    async def serve(task_status):
+        async with roles.broker(topics, f"{own_loopback()}:0") as broker:
+            task_status.started(broker.node.address)
+            await stop.wait()
+
+    topics, stop = Topics(None, partitions=2), trio.Event()
     async with (
-        roles.served(topics) as (broker, peer),
+        trio.open_nursery() as servers,
+        roles.client(address := await servers.start(serve)) as peer,
         subscribe(peer, "jobs", partition=partition) as jobs,
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(read)
-        await broker.drain(0)
-        await broker.node.drain(30)
+        stop.set()
+        await until(lambda: not servers.child_tasks)
         nursery.start_soon(jobs.unsubscribe)
         await trio.testing.wait_all_tasks_blocked()
-        assert list(topics)
-        async with open_broker(broker.node.address, node_id="b", topics=topics, **SETTINGS):
+        assert any(one.absent_count for one in topics)
+        async with open_broker(address, node_id="b", topics=topics, **SETTINGS):
             await until(lambda: not nursery.child_tasks)
             assert not any(one.absent_count for one in topics)
