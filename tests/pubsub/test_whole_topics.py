@@ -96,7 +96,7 @@ async def test_gaps_are_reported_in_the_subscribers_task_and_a_restart_is_logged
             async with subscribe(peer, topic, on_gap=on_gap, **options):
                 pass
     assert gaps == [(None, trio.lowlevel.current_task())] * 6
-    assert len(caplog.records) == 1
+    assert [one.name for one in caplog.records].count("ztransport.pubsub") == 1
 
 
 @pytest.mark.slow
