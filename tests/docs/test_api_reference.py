@@ -12,7 +12,7 @@ import trio
 import ztransport as zt
 import ztransport.sync
 from ztransport import pubsub
-from ztransport.broker import open_broker
+from ztransport.testing import loopback_broker
 
 CLASSES = ("Node", "Peer", "Group", "Stream", "Subscription", "Message", "Reply")
 
@@ -151,7 +151,7 @@ async def test_the_example_of_subscribe_receives_what_that_of_publish_has_sent()
     names = {"pubsub": pubsub, "print": stop}
     exec("async def main(broker):\n" + textwrap.indent(code, "    "), names)
     async with (
-        open_broker("127.0.0.1:0", cluster="shop", node_id="b", tls=None) as broker,
+        loopback_broker(cluster="shop") as broker,
         zt.open_node(None, cluster="shop", node_id="a", tls=None) as node,
     ):
         with pytest.raises(Printed) as printed:
