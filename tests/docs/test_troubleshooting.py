@@ -19,7 +19,7 @@ import trio
 
 import ztransport as zt
 import ztransport.sync
-from tests.support import roles, tree
+from tests.support import broker_parts, roles, tree
 from tests.support.addresses import own_loopback
 from tests.support.balancer import balancer
 from tests.support.tls import config
@@ -398,13 +398,14 @@ async def subscriber_missed(seen):
         position = (await anext(orders)).position
     async with roles.served() as (_, peer), subscribe(peer, "orders", position=position):
         pass
-    async with roles.served(Topics(None, queue_messages_max=1)) as (_, peer):
+    async with roles.served() as (broker, peer):
         async with subscribe(peer, "orders") as orders:
             for _ in range(3):
                 await publish(peer, "orders", b"tea")
                 orders.acknowledge(order := await anext(orders))
         position = bytes(8) + order.position[8:]
-        await publish(peer, "orders", b"tea")
+        await until(lambda: not broker_parts.backlog(*broker.topics))
+        await broker_parts.expire(broker)
         with seen.raises(zt.Rejected):
             async with subscribe(peer, "orders", position=position):
                 pass
