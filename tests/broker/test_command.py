@@ -2,6 +2,7 @@
 
 import signal
 import subprocess
+from contextlib import closing
 
 import pytest
 import yaml
@@ -192,11 +193,11 @@ def test_the_declarations_that_a_file_loses_are_logged(source, config, caplog, m
 
 @pytest.mark.slow
 async def test_by_default_a_killed_broker_finds_its_private_store_again(tmp_path, config):
-    broker = Server(tmp_path, ["broker", *config('credit_timeout = "1m"')])
-    for offset in range(2):
-        with broker.running():
-            async with roles.client(broker.address) as peer:
-                assert await publish(peer, "orders", b"tea") == offset
+    with closing(Server(tmp_path, ["broker", *config('credit_timeout = "1m"')])) as broker:
+        for offset in range(2):
+            with broker.running():
+                async with roles.client(broker.address) as peer:
+                    assert await publish(peer, "orders", b"tea") == offset
     store = tmp_path / "broker.ztransport"
     assert {path.stat().st_mode & 0o777 for path in store.iterdir()} == {0o600}
     assert store.stat().st_mode & 0o777 == 0o700

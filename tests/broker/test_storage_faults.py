@@ -1,6 +1,7 @@
 """The command never continues silently after a fault of its storage."""
 
 import shutil
+import signal
 import sqlite3
 from contextlib import closing
 
@@ -12,7 +13,6 @@ from tests.support import roles
 from tests.support.durability.site import broker_in
 from tests.support.servers import PLAINTEXT
 from tests.support.servers import refused as refused
-from tests.support.waiting import HANG_SECONDS
 from ztransport.pubsub import publish, subscribe
 
 pytestmark = pytest.mark.slow
@@ -24,7 +24,8 @@ DATABASE, WAL = "topics.sqlite", "topics.sqlite-wal"
 
 @pytest.fixture
 def broker(tmp_path):
-    yield (server := broker_in(tmp_path))
+    with closing(broker_in(tmp_path)) as server:
+        yield server
     print(server.log.read_text())
 
 
@@ -50,10 +51,9 @@ async def read_payloads(broker, count, **options):
 
 async def write_and_stop(broker):
     """Leave the orders in the database file, without a WAL."""
-    with broker.running() as process:
+    with broker.running():
         await write(broker)
-        process.terminate()
-        assert process.wait(HANG_SECONDS) == 0
+        assert broker.kill(signal.SIGTERM) == 0
 
 
 async def write_and_kill(broker):
@@ -73,21 +73,16 @@ def overwrite(path, offset, data):
         file.write(data)
 
 
-def end_of(broker):
-    """Wait for the broker's exit. Return its code and its last line."""
-    code, log = broker.process.wait(HANG_SECONDS), broker.log.read_text()
+def last_line(broker):
+    log = broker.log.read_text()
     assert "Traceback" not in log
     assert log.splitlines()[-1].startswith("ztransport broker: ")
-    return code, log.splitlines()[-1]
+    return log.splitlines()[-1]
 
 
 def refusal_of(broker):
     broker.launch()
-    try:
-        assert not broker.process.stdout.readline(), "the broker has started"
-        return end_of(broker)
-    finally:
-        broker.kill()
+    return broker.wait_ready(), last_line(broker)
 
 
 async def test_a_full_disk_refuses_publishers_until_it_has_space_again(broker):
@@ -115,7 +110,7 @@ async def test_a_failed_sync_confirms_nothing_and_ends_the_broker(broker):
                 await peer.request("publish", b"tea", metadata={"topic": b"orders"})
         print(repr(caught.value))
         assert not caught.value.retry_safe
-        code, line = end_of(broker)
+        code, line = broker.wait(), last_line(broker)
     assert (code, "I/O error" in line) == (1, True)
     broker.disk.end("broken")
     with broker.running():
@@ -187,16 +182,15 @@ async def test_a_damaged_page_ends_the_broker(broker):
         async with roles.client(broker.address, "billing") as peer:
             with pytest.raises(zt.Error):
                 await roles.drained(await peer.open_stream("subscribe", b"orders"))
-        code, line = end_of(broker)
+        code, line = broker.wait(), last_line(broker)
     assert (code, str(broker.disk.store) in line) == (1, True)
 
 
 async def test_a_position_that_is_newer_than_a_restored_directory_is_refused(broker, tmp_path):
-    with broker.running() as process:
+    with broker.running():
         await write(broker, ORDERS[:10])
         await read(broker, 10)
-        process.terminate()
-        process.wait(HANG_SECONDS)
+        broker.kill(signal.SIGTERM)
     shutil.copytree(broker.disk.store, tmp_path / "backup")
     with broker.running():
         await write(broker, ORDERS[10:20])

@@ -17,7 +17,7 @@ from ztransport import pubsub
 
 TOPIC = "orders"
 LAST = b"last"
-SIZES = (40, 40, 40, 300, 20_000)
+SIZES = (*[40] * 46, 300, 300, 20_000)
 PAUSE_SECONDS = 0.02
 SETTINGS = {"cluster": roles.CLUSTER, "tls": None, "limits": zt.Limits(redial_cap_ms=100)}
 

@@ -1,6 +1,7 @@
 """Kills servers and cuts their power at random moments, while clients keep a ledger."""
 
 import random
+import signal
 from functools import partial
 
 import trio
@@ -71,15 +72,12 @@ async def _progress(ledger):
 
 async def _suffer(site, fault, choices):
     server = choices.choice(site.gateways if fault == "gateway kill" else site.brokers)
-    assert server.process.poll() is None, server.log.read_text()
-    await in_thread(server.kill)
+    assert await in_thread(server.kill) == -signal.SIGKILL, server.log.read_text()
     if fault.endswith("cut"):
         await in_thread(server.disk.cut_power, choices if fault == "torn cut" else None)
     if fault == "early kill":
-        server.launch()
-        # The imports take most of a start, so aim at the time after the store is opened.
+        await in_thread(server.launch)
         await in_thread(block_until, server.has_opened_store)
         await trio.sleep(choices.uniform(0, 0.01))
         await in_thread(server.kill)
-    server.launch()
-    await in_thread(server.wait_ready)
+    await in_thread(server.start)

@@ -38,7 +38,7 @@ class Disk:
         for path in self.store.iterdir():
             copy = self._state / "synced" / path.name
             left = copy.read_bytes() if copy.exists() else b""
-            if choices is not None:
+            if choices is not None and left != path.read_bytes():
                 left = _torn(left, path.read_bytes(), choices)
             path.write_bytes(left)
             copy.write_bytes(left)

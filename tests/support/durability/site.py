@@ -2,9 +2,11 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import psutil
 
@@ -16,46 +18,72 @@ PARTITIONS = 4
 
 
 class Server:
-    """A command that keeps its address when it starts again."""
+    """A command that keeps its address when it starts again. `close` ends it for good."""
 
     def __init__(self, folder, words, disk=None):
-        self.disk, self.address, self.log = disk, f"{own_loopback()}:0", folder / f"{words[0]}.log"
-        self._folder, self._words, self.process = folder, words, None
-
-    def launch(self):
-        command = [sys.executable, "-m", "ztransport", *self._words, *PLAINTEXT]
-        variables = os.environ | (self.disk.variables if self.disk else {})
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(
-                [*command, f"--listen={self.address}"],
-                cwd=self._folder,
-                env=variables,
+        role, *self._options = words
+        self.disk, self.address, self.log = disk, f"{own_loopback()}:0", folder / f"{role}.log"
+        self.pid = None
+        with self.log.open("w") as log:
+            self._launcher = subprocess.Popen(
+                [sys.executable, "-P", Path(__file__).with_name("launcher.py"), role],
+                cwd=folder,
+                env=os.environ | (disk.variables if disk else {}),
+                stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
+                text=True,
             )
 
-    def wait_ready(self):
-        line = self.process.stdout.readline()
+    def close(self):
+        with self._launcher:
+            self.kill()
+
+    def _next_line(self):
+        line = self._launcher.stdout.readline()
         assert line, self.log.read_text()
-        self.address = json.loads(line)["address"]
+        return json.loads(line)
+
+    def launch(self):
+        options = [*self._options, *PLAINTEXT, f"--listen={self.address}"]
+        print(json.dumps(options), file=self._launcher.stdin, flush=True)
+        self.pid = self._next_line()["pid"]
+
+    def wait_ready(self):
+        """Return `None` once the server listens, or its exit code if it ends instead."""
+        if "code" in (line := self._next_line()):
+            self.pid = None
+        self.address = line.get("address", self.address)
+        return line.get("code")
+
+    def wait(self):
+        """Return the exit code."""
+        while (code := self.wait_ready()) is None:
+            pass
+        return code
+
+    def start(self):
+        self.launch()
+        assert self.wait_ready() is None, self.log.read_text()
 
     @contextmanager
     def running(self):
         """Start the server, and kill it at the end of the block."""
-        self.launch()
-        try:
-            self.wait_ready()
-            yield self.process
-        finally:
-            self.kill()
+        self.start()
+        yield
+        self.kill()
 
     def has_opened_store(self):
-        files = psutil.Process(self.process.pid).open_files()
+        files = psutil.Process(self.pid).open_files()
         return any(file.path.startswith(str(self.disk.store)) for file in files)
 
-    def kill(self):
-        with self.process:
-            self.process.kill()
+    def kill(self, number=signal.SIGKILL):
+        """Send a signal, and return the exit code."""
+        if self.pid is None:
+            return None
+        with suppress(ProcessLookupError):
+            os.kill(self.pid, number)
+        return self.wait()
 
 
 def broker_in(folder, *options):
@@ -77,7 +105,6 @@ class Site(ExitStack):
 
     def _start_all(self, servers):
         for server in servers:
-            server.launch()
-            self.callback(server.kill)
+            self.callback(server.close)
         for server in servers:
-            server.wait_ready()
+            server.start()
