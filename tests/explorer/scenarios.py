@@ -34,6 +34,7 @@ from ztransport import certs
 from ztransport.broker import OFFSET, open_broker
 from ztransport.gateway import open_gateway
 from ztransport.topics import Topics
+from ztransport.topics._topics import table_of
 
 if HAS_GRPCIO := importlib.util.find_spec("grpc") is not None:
     import grpc
@@ -373,15 +374,16 @@ async def queues(run, *, has_gateway):
     topics = Topics(None, queue_messages_max=6 if run.is_tiny else 100)
     partition, received = topics.partition(b"topic", {}), []
     partition.append([b"first", b"second", b"third"])
-    append = partition.append
+    budget = table_of(topics).budget
+    append = budget.append
 
-    def record(batch):
-        for message in batch[: (count := append(batch))]:
+    def record(log, batch, size):
+        for message in batch[: (count := append(log, batch, size))]:
             with run.ledger.working(None, message):
                 pass
         return count
 
-    partition.append = record
+    budget.append = record
     front = await run.service("broker", open_broker, topics=topics)
     if has_gateway:
         front = await run.service("gateway", open_gateway, brokers=[front.address])
