@@ -15,6 +15,7 @@ import trio
 
 import ztransport as zt
 from ztransport.topics import Topics
+from ztransport.topics._topics import table_of
 
 pytestmark = pytest.mark.stress
 
@@ -109,6 +110,7 @@ async def many_topics(_server, _peer, count):
 async def stalled_subscribers(_server, _peer, count):
     """Let ``count`` subscribers stall at different messages and leave, and give up on them."""
     topics = Topics(None, queue_messages_max=count, subscriptions_max=count + 1)
+    table_of(topics).rules.hold = 0
     partition, blocks = topics.partition(b"jobs", {}), [ExitStack() for _ in range(count)]
     with partition.subscribe("healthy") as healthy:
         places = [one.enter_context(partition.subscribe(str(id(one)))) for one in blocks]
