@@ -15,11 +15,11 @@ from prometheus_client import CollectorRegistry
 import ztransport as zt
 from tests.support import roles
 from tests.support.addresses import free_port
+from tests.support.broker_parts import backlog
 from tests.support.names import named_stream
 from tests.support.waiting import until
 from ztransport import serving
 from ztransport._broker import refusals
-from ztransport.broker import open_broker
 from ztransport.certs import create_authority
 from ztransport.gateway import open_gateway
 from ztransport.metrics import Collector
@@ -124,7 +124,7 @@ async def test_publish_and_subscribe_streams_work_through_a_gateway() -> None:
 
 
 async def test_streams_go_to_the_partition_of_their_key() -> None:
-    topics = Topics(partitions=2)
+    topics = Topics(None, partitions=2)
     async with behind_a_gateway(topics, partitions=2) as (_, peer):
         for number in (b"0", b"1"):
             await roles.publish(peer, b"jobs", [b"m", number], partition=number)
@@ -135,7 +135,7 @@ async def test_streams_go_to_the_partition_of_their_key() -> None:
 async def test_the_broker_keeps_a_message_until_the_client_behind_the_gateway_acknowledges() -> (
     None
 ):
-    topics = Topics()
+    topics = Topics(None)
     partition = topics.partition(b"jobs", {})
     async with behind_a_gateway(topics) as (_, peer):
         await roles.publish(peer, b"jobs", FIVE)
@@ -145,15 +145,15 @@ async def test_the_broker_keeps_a_message_until_the_client_behind_the_gateway_ac
                 received += batch
                 if received[1:] == FIVE:
                     break
-            assert partition.begin == 0
+            assert backlog(partition) == 5
             stream.acknowledge(1 + 3)
-            await until(lambda: partition.begin == 3)
+            await until(lambda: backlog(partition) == 2)
             stream.acknowledge(1 + 5)
-            await until(lambda: partition.begin == 5)
+            await until(lambda: backlog(partition) == 0)
 
 
 async def test_a_full_queue_error_passes_the_gateway_with_the_exact_acknowledged_count() -> None:
-    async with behind_a_gateway(Topics(queue_messages_max=3)) as (_, peer):
+    async with behind_a_gateway(Topics(None, queue_messages_max=3)) as (_, peer):
         async with peer.open_stream("publish", b"jobs") as stream:
             await stream.send_many(FIVE)
             with pytest.raises(zt.Overloaded, match="full"):
@@ -235,10 +235,10 @@ async def test_a_gateway_connects_to_a_broker_that_starts_late_and_uses_the_rest
         gateway = await stack.enter_async_context(roles.gateway(*addresses, partitions=2))
         peer = await stack.enter_async_context(roles.client(gateway.node.address))
         broker.node.handle("who", replying(b"0"))
-        async with open_broker(absent, cluster="another", node_id="late", tls=None):
+        async with roles.broker(address=absent, cluster="another", node_id="late"):
             await until(lambda: isinstance(gateway.brokers.away[1], zt.WrongCluster))
         assert await peer.request("who", b"") == b"0"
-        async with open_broker(absent, cluster=roles.CLUSTER, node_id="late", tls=None) as late:
+        async with roles.broker(address=absent, node_id="late") as late:
             late.node.handle("who", replying(b"1"))
             await until(lambda: not gateway.brokers.away)
             assert await peer.request("who", b"", metadata={"partition": b"1"}) == b"1"
@@ -345,7 +345,7 @@ async def test_the_broker_connection_opened_for_a_clients_streams_closes_with_th
 
 
 async def test_a_lost_client_of_a_gateway_is_unsubscribed_at_the_broker() -> None:
-    topics = Topics()
+    topics = Topics(None)
     partition = topics.partition(b"jobs", {})
     async with roles.broker(topics) as broker, roles.gateway(broker.node.address) as gateway:
         async with roles.client(gateway.node.address) as lost:

@@ -16,6 +16,7 @@ import trio
 import ztransport.sync as zt
 from tests.support import roles
 from tests.support.addresses import own_loopback
+from tests.support.broker_parts import backlog
 from tests.support.interrupting import Interrupted, interrupted
 from tests.support.waiting import HANG_SECONDS, block_until
 from ztransport import pubsub
@@ -58,7 +59,7 @@ def node(monkeypatch):
 
 @pytest.fixture
 def topics():
-    return Topics(partitions=3)
+    return Topics(None, partitions=3)
 
 
 @pytest.fixture
@@ -91,9 +92,10 @@ def test_reading_ahead_acknowledges_nothing(node, peer, is_group, caplog):
     with subscribe(server, "jobs", name="worker") as jobs:
         batch = next(jobs.batches(5))
         got += [int(job.payload) for job in batch]
-        with pytest.raises(zt.ConfigurationError, match="as a whole"):
-            jobs.acknowledge(*batch)
-        jobs.acknowledge()
+        with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\*batch\)"):
+            jobs.acknowledge()
+        jobs.acknowledge(batch[0])
+        jobs.acknowledge(*batch)
         next(jobs)
         with pytest.raises(zt.ConfigurationError, match=r"acknowledge\(\).*hold=True"):
             next(jobs)
@@ -107,7 +109,7 @@ def test_an_acknowledgement_reaches_the_broker_without_another_read(peer, topics
     fill(peer, 3)
     with subscribe(peer, "jobs") as jobs:
         take(jobs, 3)
-        block_until(lambda: not any(map(len, topics)))
+        block_until(lambda: not backlog(*topics))
 
 
 def test_threads_share_a_subscriber_that_holds_until_one_unsubscribes(peer, topics):
@@ -124,7 +126,7 @@ def test_threads_share_a_subscriber_that_holds_until_one_unsubscribes(peer, topi
         jobs.unsubscribe()
         assert [worker.result(HANG_SECONDS) for worker in workers] == [None] * 4
     assert sorted(got) == [*range(30)]
-    assert not any(queue.absent_count or len(queue) for queue in topics)
+    assert not any(queue.absent_count or backlog(queue) for queue in topics)
 
 
 def test_a_subscriber_that_is_not_durable_needs_no_acknowledgements(peer, topics):
@@ -132,7 +134,7 @@ def test_a_subscriber_that_is_not_durable_needs_no_acknowledgements(peer, topics
         fill(peer, 3)
         assert [next(jobs).offset for _ in range(3)] == [0, 0, 0]
     block_until(lambda: not any(queue.subscribers_count for queue in topics))
-    assert not any(queue.absent_count or len(queue) for queue in topics)
+    assert not any(queue.absent_count or backlog(queue) for queue in topics)
 
 
 def test_an_expired_timeout_ends_a_read_but_not_the_close(peer, topics):
@@ -156,7 +158,7 @@ def test_a_read_that_is_interrupted_anywhere_consumes_nothing(peer, is_batch):
             with suppress(Interrupted):
                 batch = interrupted(read, lambda _, due=step, places=places: next(places) == due)
                 got += [int(job.payload) for job in batch]
-                jobs.acknowledge()
+                jobs.acknowledge(*batch)
             if len(got) >= 120:
                 break
     assert sorted(got) == [*range(120)]
@@ -171,12 +173,12 @@ def test_a_crash_is_reported_once_in_the_reading_thread_before_any_message(node,
 
     gaps = []
     with ExitStack() as stack:
-        with broker_in_thread(Topics(), f"{own_loopback()}:0") as address:
+        with broker_in_thread(Topics(None), f"{own_loopback()}:0") as address:
             peer = node.connect(address)
             jobs = stack.enter_context(
                 subscribe(peer, "jobs", on_gap=on_gap if has_callback else None)
             )
-        stack.enter_context(broker_in_thread(Topics(), address))
+        stack.enter_context(broker_in_thread(Topics(None), address))
         if not has_callback:
             with pytest.raises(zt.Rejected, match="may be lost"):
                 next(jobs)
@@ -194,7 +196,7 @@ def test_only_the_first_publish_and_retries_need_the_background_loop(node, is_di
     visits = []
     monkeypatch.setattr("ztransport.pubsub._client.publish", counted)
     with (
-        broker_in_thread(Topics(queue_messages_max=3)) as broker,
+        broker_in_thread(Topics(None, queue_messages_max=3)) as broker,
         in_thread(partial(roles.gateway, broker, drain_timeout=0)) as gateway,
     ):
         peer = node.connect(broker if is_direct else gateway)
@@ -206,8 +208,7 @@ def test_only_the_first_publish_and_retries_need_the_background_loop(node, is_di
             waiting = pool.submit(publish, peer, "jobs", b"3", timeout=HANG_SECONDS)
             block_until(lambda: len(visits) == 2)
             with subscribe(peer, "jobs") as jobs:
-                next(jobs.batches())
-                jobs.acknowledge()
+                jobs.acknowledge(*next(jobs.batches()))
             assert waiting.result(HANG_SECONDS) == 3
         assert visits[1] < HANG_SECONDS
 
@@ -216,13 +217,13 @@ def test_only_the_first_publish_and_retries_need_the_background_loop(node, is_di
 def test_a_publish_reopens_its_lane_after_the_brokers_restart(node, monkeypatch):
     monkeypatch.setattr("ztransport.gateway._server.REDIAL_SECONDS", 0.02)
     with ExitStack() as stack:
-        with broker_in_thread(Topics(), f"{own_loopback()}:0") as broker:
+        with broker_in_thread(Topics(None), f"{own_loopback()}:0") as broker:
             gateway = stack.enter_context(
                 in_thread(partial(roles.gateway, broker, drain_timeout=0))
             )
             peer = node.connect(gateway)
             assert [publish(peer, "jobs", b"") for _ in range(2)] == [0, 1]
-        stack.enter_context(broker_in_thread(Topics(), broker))
+        stack.enter_context(broker_in_thread(Topics(None), broker))
         with subscribe(peer, "jobs") as jobs:
             assert [publish(peer, "jobs", b"%d" % number) for number in range(3)] == [0, 1, 2]
             assert take(jobs, 3) == [0, 1, 2]
@@ -265,6 +266,78 @@ def test_a_subscriber_that_has_kept_up_can_time_out_fall_behind_and_end(peer):
         assert reading.result(HANG_SECONDS) == []
 
 
+@pytest.mark.parametrize("durable", [True, False])
+@pytest.mark.parametrize("is_working", [False, True])
+def test_a_drain_ends_a_threads_loop_once_its_work_is_done(node, peer, durable, is_working):
+    def work():
+        with subscribe(peer, "jobs", durable=durable) as jobs:
+            publish(peer, "jobs", b"")
+            for _ in jobs:
+                has_begun.set()
+                jobs.acknowledge()
+                if is_working:
+                    block_until(lambda: jobs._ahead._merge._is_stopped)
+                    publish(peer, "results", b"")
+
+    has_begun = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        worker = pool.submit(work)
+        assert has_begun.wait(HANG_SECONDS)
+        assert node.drain(HANG_SECONDS / 2)
+        assert worker.result(HANG_SECONDS) is None
+
+
+def test_a_drain_does_not_wait_for_the_thread_that_calls_it(node, peer):
+    fill(peer, 9)
+    with subscribe(peer, "jobs") as jobs:
+        take(jobs, 1)
+        assert node.drain(HANG_SECONDS / 2)
+        assert list(jobs) == []
+        with pytest.raises(zt.Closed, match="unsubscribe before the drain"):
+            jobs.unsubscribe()
+
+
+@pytest.mark.slow
+def test_an_exit_that_is_interrupted_anywhere_frees_the_name(peer):
+    for step in range(40):
+        (block := subscribe(peer, "jobs")).__enter__()
+        places = itertools.count()
+        with suppress(Interrupted), zt.timeout(HANG_SECONDS):
+            leave = partial(block.__exit__, None, None, None)
+            interrupted(leave, lambda _, due=step, places=places: next(places) == due)
+    with subscribe(peer, "jobs") as jobs:
+        fill(peer, 1)
+        assert take(jobs, 1) == [0]
+
+
+FORKING = """
+import os, sys, threading
+import ztransport.sync as zt
+from ztransport.pubsub.sync import subscribe
+
+node = zt.open_node(None, cluster=sys.argv[2], node_id="shop", tls=None)
+with subscribe(node.connect(sys.argv[1]), "jobs") as jobs:
+    threading.Thread(target=list, args=[jobs]).start()
+    while not jobs._ahead._merge.turns.is_taken:
+        pass
+    if not os.fork():
+        for call in (jobs.__next__, jobs.batches().__next__, jobs.acknowledge):
+            try:
+                call()
+            except zt.UsedAfterFork:
+                os.write(1, b"refused ")
+        os._exit(0)
+    os.wait()
+"""
+
+
+@pytest.mark.slow
+def test_a_forked_child_cannot_use_the_subscriber_that_its_parent_reads(peer):
+    command = [sys.executable, "-c", FORKING, peer.address, roles.CLUSTER]
+    ended = subprocess.run(command, capture_output=True, timeout=HANG_SECONDS, check=True)
+    assert ended.stdout == b"refused " * 3
+
+
 DAEMON = """
 import sys, threading
 import ztransport.sync as zt
@@ -289,7 +362,7 @@ def test_a_program_exits_at_once_with_the_acknowledgements_of_its_daemon_thread(
     command = [sys.executable, "-c", DAEMON, peer.address, roles.CLUSTER]
     ended = subprocess.run(command, capture_output=True, timeout=HANG_SECONDS, check=False)
     assert (ended.returncode, ended.stderr) == (0, b"")
-    block_until(lambda: not any(map(len, topics)))
+    block_until(lambda: not backlog(*topics))
 
 
 def test_each_api_refuses_the_peers_of_the_other_before_it_sends(node, peer, topics):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -10,9 +11,7 @@ import ztransport as zt
 from ztransport.broker import OFFSET, Broker, open_broker
 from ztransport.gateway import Gateway, open_gateway
 from ztransport.pubsub import Subscriber
-from ztransport.topics import Topics
-from ztransport.topics._backpressure import HoldTime
-from ztransport.topics._topics import table_of
+from ztransport.topics import Partition, Topics
 
 CLUSTER = "tests"
 LOOPBACK = "127.0.0.1:0"
@@ -22,16 +21,11 @@ LOOPBACK = "127.0.0.1:0"
 async def broker(
     topics: Topics | None = None, address: str = LOOPBACK, **settings: Any
 ) -> AsyncIterator[Broker]:
-    """Open a plaintext broker, whose exit waits for no absent subscriber.
-
-    `settings` go to `open_broker`.
-    """
+    """Open a plaintext broker, by default in memory; `settings` go to `open_broker`."""
+    topics = Topics(None) if topics is None else topics
     chosen: dict[str, Any] = {"cluster": CLUSTER, "node_id": "broker", "tls": None, **settings}
     async with open_broker(address, topics=topics, **chosen) as opened:
-        try:
-            yield opened
-        finally:
-            table_of(opened.topics).set_hold(HoldTime())
+        yield opened
 
 
 @asynccontextmanager
@@ -89,3 +83,19 @@ async def take(source: zt.Stream | Subscriber, count: int) -> list[Any]:
 async def drained(stream: zt.Stream) -> list[bytes]:
     """Read a stream to its end, and return its messages."""
     return [chunk async for chunk in stream]
+
+
+async def lags(broker: Broker) -> dict[str, int]:
+    """Return the number of messages that each name has not acknowledged, in all topics."""
+    async with client(broker.node.address, "operator") as peer:
+        listing = json.loads(await peer.request("topics", b""))
+    found: dict[str, int] = {}
+    for partition in listing["partitions"]:
+        for entry in partition["subscribers"]:
+            found[entry["name"]] = found.get(entry["name"], 0) + entry["lag"]
+    return found
+
+
+def committed(partition: Partition) -> int:
+    """Return the first offset that is not acknowledged. `Partition.begin` follows it later."""
+    return partition._log.subscribers.committed()
