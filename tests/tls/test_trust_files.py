@@ -1,5 +1,7 @@
 """Trust files as operators edit them: emptied, or with bytes that are neither PEM nor a comment."""
 
+import base64
+import hashlib
 import logging
 
 import pytest
@@ -42,10 +44,9 @@ def logged_errors(caplog):
         b"#",
         b"# partners\n",
         b"\xef\xbb\xbf\r\n  # M\xfcller\r\n\r\n",
-        b"# partners\nsubject=CN=old\n",
         b"".join(b"# " + line for line in OLD.pem.splitlines(keepends=True)),
     ],
-    ids=["bare", "plain", "windows", "openssl's heading", "commented out"],
+    ids=["bare", "plain", "windows", "commented out"],
 )
 def test_a_file_of_only_comments_trusts_nobody(load, caplog, content):
     material = load(content, NEW.pem)
@@ -66,15 +67,30 @@ def test_what_a_failed_job_leaves_is_refused_with_the_advice_of_a_comment(load, 
         load(content, NEW.pem)
 
 
+@pytest.mark.parametrize(
+    "rest",
+    [
+        b"<html>502 Bad Gateway</html>\n",
+        b"{{ ca_bundle }}\n# the end\n",
+        b"subject=CN=old\n",
+        base64.b64encode(OLD.pem),
+        OLD.der,
+    ],
+    ids=["error page", "template", "openssl's heading", "a Secret's base64", "DER"],
+)
+def test_a_comment_does_not_excuse_other_content_without_a_certificate(load, rest):
+    with pytest.raises(zt.ConfigurationError, match=r"trust\.pem: .*only a comment line"):
+        load(b"# Do not edit.\n" + rest, NEW.pem)
+
+
 def test_a_file_that_is_cut_within_a_certificate_is_refused_despite_its_comment(load):
     with pytest.raises(zt.ConfigurationError, match="without its END line"):
         load(b"# partners\n" + OLD.pem[:200])
 
 
-@pytest.mark.parametrize("rest", [b"", NEW.der], ids=["comment", "comment and DER"])
-async def test_a_reload_removes_the_last_pin_of_the_only_file(authority, file, rest):
+async def test_a_reload_removes_the_last_pin_of_the_only_file(authority, file):
     partner = Issued("leaf", OLD)
-    file.write_bytes(b"# partners\n" + partner.pem + rest)
+    file.write_bytes(b"# partners\n" + partner.pem)
     listening = config(authority.issue(LOOPBACK), trust=[file], client_auth="required")
     dialling = partner.tls(trust=[authority.certificate_pem])
     async with (
@@ -82,7 +98,7 @@ async def test_a_reload_removes_the_last_pin_of_the_only_file(authority, file, r
         open_node(TrioBackend(), None, tls=dialling, node_id="partner") as client,
     ):
         await client.connect(server.address, pooled=False)
-        file.write_bytes(b"# partners\n" + rest)
+        file.write_bytes(b"# partners\n")
         await server.reload_tls()
         with pytest.raises(zt.UntrustedIssuer):
             await client.connect(server.address, pooled=False)
@@ -98,8 +114,10 @@ async def test_a_reload_removes_the_last_pin_of_the_only_file(authority, file, r
         (b"new: " + NEW.pem, 2, "base64"),
         (2 * b"\xef\xbb\xbf" + NEW.pem, 2, "base64"),
         (NEW.pem.replace(b"\n", b"\\n").join([b'"', b'"']), 1, "base64"),
+        (base64.b64encode(NEW.pem), 1, "base64"),
+        (b"ca.crt: " + base64.b64encode(NEW.pem), 1, "base64"),
     ],
-    ids=["DER", "UTF-16", "UTF-16-BE", "lost dash", "label", "two marks", "JSON"],
+    ids=["DER", "UTF-16", "UTF-16-BE", "lost dash", "label", "two marks", "JSON", "Secret", "YAML"],
 )
 def test_stray_bytes_are_logged_with_their_line_and_the_rest_is_loaded(
     load, file, caplog, appended, offset, words
@@ -126,6 +144,7 @@ def test_a_stray_line_is_numbered_as_an_editor_does(load, caplog, ending):
 
 def test_the_text_that_tools_write_around_certificates_is_not_reported(load, caplog):
     heading = b"Bag Attributes\n    localKeyID: 01 00\nsubject=CN=new\nNew Root\n========\n"
+    heading += b"SHA-256: %s\n" % hashlib.sha256(NEW.der).hexdigest().encode()
     material = load(b"# M\xfcller\n" + OLD.pem + heading + NEW.pem + b"\0")
     assert (admits(material, OLD), admits(material, NEW), caplog.messages) == (True, True, [])
 
@@ -147,9 +166,9 @@ def test_tls_check_fails_for_stray_bytes_in_a_trust_file(authority, file, tmp_pa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("appended", [b"", NEW.der], ids=["nothing", "DER"])
-def test_tls_check_accepts_a_file_of_comments_unless_it_has_stray_bytes(file, appended):
-    file.write_bytes(b"# partners\n" + appended)
+def test_tls_check_accepts_a_file_of_comments_and_nothing_else(file):
+    file.write_bytes(b"# partners\n")
     done = ztransport("tls", "check", file)
-    assert "trusts nobody" in done.stdout
-    assert done.returncode == done.stdout.count(f"error   {file}: line 2") == bool(appended)
+    assert (done.returncode, "trusts nobody" in done.stdout) == (0, True)
+    file.write_bytes(b"# partners\n<html>502 Bad Gateway</html>\n")
+    assert ztransport("tls", "check", file).returncode != 0

@@ -129,8 +129,7 @@ impl Anchors {
         let trusted = certificates::read_trusted(content, password)?;
         self.warnings.extend(trusted.warning_for(content));
         self.errors.extend(certificates::stray_line(content));
-        self.has_emptied_file |=
-            trusted.certificates.is_empty() && pem::begins_with_comment(&content.bytes);
+        self.has_emptied_file |= pem::has_only_comments(&content.bytes);
         Ok(trusted.certificates)
     }
 

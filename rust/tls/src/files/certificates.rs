@@ -24,7 +24,7 @@ const NO_SECTION: &str = "holds no PEM section CERTIFICATE";
 const BINARY: &str = "holds binary data, which is ignored, perhaps a certificate in DER or UTF-16; \
      convert it to PEM in UTF-8, or remove it";
 const UNMARKED: &str = "holds base64 or an END line outside a PEM section, which is ignored; \
-     repair the certificate's BEGIN line, or remove the rest of it";
+     decode it to PEM, repair the certificate's BEGIN line, or remove it";
 const EMPTY_DER_SEQUENCE: &[u8] = &[0x30, 0];
 const EMPTY_STORE: &str = "is a PKCS#12 store without a certificate; export it with the chain";
 
@@ -78,8 +78,8 @@ fn read_der(
 
 /// Reads the certificates of a trust file.
 ///
-/// A file without a PEM section trusts nobody, but only if it begins with a comment. A failed job
-/// leaves an empty file or an error page, which must not shut out every peer.
+/// A file of nothing but comments trusts nobody. A failed job leaves an empty file or an error page,
+/// perhaps below a heading, which must not shut out every peer.
 pub(crate) fn read_trusted(
     content: &Content,
     password: Option<&Password>,
@@ -91,8 +91,7 @@ pub(crate) fn read_trusted(
             warning: Some(Defect::Pkcs7.explained()),
         });
     }
-    let has_no_section = || pem::sections(&content.bytes).is_ok_and(|found| found.is_empty());
-    if pem::begins_with_comment(&content.bytes) && has_no_section() {
+    if pem::has_only_comments(&content.bytes) {
         return Ok(Selection::default());
     }
     // Try to open the trust file without the password first, because the password may be meant only
@@ -108,7 +107,7 @@ pub(crate) fn read_trusted(
 /// Describes the first line of a PEM file that is neither in a section nor a comment. Reading skips
 /// such lines, so that they cannot keep a reload from removing trust.
 pub(crate) fn stray_line(content: &Content) -> Option<String> {
-    let is_text = pem::is_pem(&content.bytes) || pem::begins_with_comment(&content.bytes);
+    let is_text = pem::is_pem(&content.bytes);
     let (number, stray) = pem::first_stray(&content.bytes).filter(|_| is_text)?;
     let reason = match stray {
         Stray::Binary => BINARY,

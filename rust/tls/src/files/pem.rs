@@ -58,10 +58,19 @@ pub(crate) fn is_utf16(bytes: &[u8]) -> bool {
     bytes.windows(marker.len()).any(|window| window == marker)
 }
 
+fn is_base64(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"+/".contains(&byte)
+}
+
 /// Whether `text` may be the start of a certificate or CRL in base64, which begins with "MI".
 pub(crate) fn is_base64_der(text: &[u8]) -> bool {
-    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
-    text.starts_with(b"MI") && text.iter().all(is_base64)
+    text.starts_with(b"MI") && text.iter().copied().all(is_base64)
+}
+
+/// Whether `line` has a long run of base64. A fingerprint in hexadecimal does not count.
+fn has_long_base64(line: &[u8]) -> bool {
+    let mut runs = line.split(|byte| !is_base64(*byte));
+    runs.any(|run| run.len() >= BASE64_LINE_MIN && !run.iter().all(u8::is_ascii_hexdigit))
 }
 
 /// Fails if a line between the sections may be part of a certificate or CRL.
@@ -71,7 +80,7 @@ pub(crate) fn check_comment(line: &[u8]) -> Result<(), Stray> {
         _ if line.contains(&0) => Err(Stray::Binary),
         [b'#', ..] => Ok(()),
         _ if line.starts_with(END.as_bytes()) => Err(Stray::Unmarked),
-        _ if line.windows(BASE64_LINE_MIN).any(is_base64_der) => Err(Stray::Unmarked),
+        _ if has_long_base64(line) => Err(Stray::Unmarked),
         _ => Ok(()),
     }
 }
@@ -101,10 +110,17 @@ pub(crate) fn first_stray(bytes: &[u8]) -> Option<(usize, Stray)> {
     Some((lines_before + 1, stray))
 }
 
-/// Whether the first line that is not blank is a comment with `#`.
-pub(crate) fn begins_with_comment(bytes: &[u8]) -> bool {
-    let first = parts(bytes).find(|part| !matches!(part, Ok(Part::Text([]))));
-    matches!(first, Some(Ok(Part::Text(line @ [b'#', ..]))) if check_comment(line).is_ok())
+/// Whether there is a comment with `#`, and every other line is such a comment or blank.
+pub(crate) fn has_only_comments(bytes: &[u8]) -> bool {
+    let mut has_comment = false;
+    for part in parts(without_terminator(bytes)) {
+        match part {
+            Ok(Part::Text([])) => {}
+            Ok(Part::Text(line @ [b'#', ..])) if check_comment(line).is_ok() => has_comment = true,
+            _ => return false,
+        }
+    }
+    has_comment
 }
 
 /// Parses all sections, in order. Text between them is ignored.
