@@ -23,10 +23,11 @@ The wheels of ztransport and ztransport-bench contain the Rust crates named belo
 standard library (MIT OR Apache-2.0). The text of Apache-2.0 is in the file LICENSE. Python
 dependencies are installed separately, with their own licences. `make lock` writes this file.
 
-The list of retired public roots, rust/tls/src/anchors/public_roots.txt in the source distribution,
+The list of public roots, rust/tls/src/anchors/public_roots.txt in the source distribution,
 is derived from all releases of webpki-roots, and so from Mozilla's CA Certificate Program. It is
 under the Mozilla Public License 2.0 (https://mozilla.org/MPL/2.0/), and in part under the
-CDLA-Permissive-2.0 below.
+CDLA-Permissive-2.0 below. Its roots of Microsoft, Apple, Android and Java come from the Trust
+Stores Observatory (MIT, Copyright (c) 2025 Alban Diquet).
 """
 
 

@@ -1,7 +1,8 @@
-"""Add the roots of webpki-roots to the list of all roots that were ever public.
+"""Add roots to the list of all roots that were ever public. No line is ever removed.
 
-Without arguments it adds those of the locked release. Name other releases, as in `1.0.9`, to add
-roots that were listed only between two updates. No line is ever removed.
+It always adds those of the locked release of webpki-roots. Name other releases, as in `1.0.9`, to
+add roots that were listed only between two updates. Name PEM files to add the roots of other
+programs; the head of the list says where to get them.
 """
 
 from __future__ import annotations
@@ -13,8 +14,11 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 ROOT = Path(__file__).resolve().parent.parent
 FILE = ROOT / "rust/tls/src/anchors/public_roots.txt"
@@ -45,26 +49,51 @@ def source_of(version: str) -> str:
         return source_in(Path(folder))
 
 
-def roots(source: str) -> Iterator[tuple[str, str]]:
-    """Yield the hashes of each root's key and name, and the root's label."""
+def line_start(key: bytes, name: bytes) -> str:
+    """Return the hashes of a root's key and name, each in DER without the outer tag and length."""
+    return " ".join(hashlib.sha256(part).hexdigest() for part in (key, name))
+
+
+def crate_roots(source: str) -> Iterator[tuple[str, str]]:
+    """Yield the hashes and the label of each root in a release of webpki-roots."""
     anchors = ANCHOR.findall(source)
     if not anchors or len(anchors) != source.count("TrustAnchor {"):
         sys.exit("webpki-roots has changed the form of its source: adapt ANCHOR in this script")
     for label, name, key in anchors:
-        hashes = (hashlib.sha256(ast.literal_eval(text)).hexdigest() for text in (key, name))
-        yield " ".join(hashes), label
+        yield line_start(ast.literal_eval(key), ast.literal_eval(name)), label
 
 
-def add(source: str) -> None:
-    """Append the roots of a release that the list lacks."""
+def content(der: bytes) -> bytes:
+    """Remove the tag and the length from a value in DER."""
+    length_bytes = der[1] - 0x80 if der[1] > 0x80 else 0
+    return der[2 + length_bytes :]
+
+
+def file_roots(path: Path) -> Iterator[tuple[str, str]]:
+    """Yield the hashes and the label of each root in a PEM file."""
+    try:
+        roots = x509.load_pem_x509_certificates(path.read_bytes())
+    except ValueError as error:
+        print(f"{path} is left out: {error}", file=sys.stderr)
+        return
+    for root in roots:
+        key = root.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+        names = root.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+        label = str(names[-1].value) if names else root.subject.rfc4514_string()
+        yield line_start(content(key), content(root.subject.public_bytes())), label.strip()
+
+
+def add(roots: Iterable[tuple[str, str]]) -> None:
+    """Append the roots that the list lacks."""
     listed = FILE.read_text(encoding="utf-8")
-    for hashes, label in roots(source):
+    for hashes, label in roots:
         if hashes not in listed:
             listed += f"{hashes} {label}\n"
     FILE.write_text(listed, encoding="utf-8")
 
 
 if __name__ == "__main__":
-    for release in sys.argv[1:]:
-        add(source_of(release))
-    add(source_in(ROOT, "--locked"))
+    for argument in sys.argv[1:]:
+        is_file = argument.endswith(".pem")
+        add(file_roots(Path(argument)) if is_file else crate_roots(source_of(argument)))
+    add(crate_roots(source_in(ROOT, "--locked")))

@@ -27,6 +27,8 @@ ISRG_ROOT_X2 = "As2b1Z+AgwrsCUrzFko+XM93rN5nBQ0dB7bcFvtaixTb4nFgxLpFlRGJjuoG3/cq
 """The public key of a root of Let's Encrypt."""
 ENTRUST_EC1 = "AoQTydC6bUF74mzQ61VfZgIaJPRbiWlH47jCffHyAsWfoPZb1YsGGYZPUxBtByQnoQ=="
 """The public key of a root that Mozilla has retired."""
+GLOBALSIGN_CLIENT_E45 = "A8zMtDq7Gk34nZHEd4HtFn8DEX+46XCESJZBCYNgXfQkkyoyHl4H+0ekhyok2FeMXA=="
+"""The public key of a root for client certificates, which Mozilla has never listed."""
 RETIRED_NAME = "CN=TeliaSonera Root CA v1,O=TeliaSonera"
 
 
@@ -90,7 +92,7 @@ async def test_a_listener_does_not_start_if_any_name_from_only_public_cas_is_eno
     assert ("only public CAs are trusted, such as CN=public" in found) == bool(found) == is_wide
 
 
-async def test_a_retired_root_and_its_issuing_cas_stay_public(authority):
+async def test_retired_roots_roots_for_clients_and_their_issuing_cas_are_public(authority):
     async def is_public(*trust):
         tls = config(authority.issue(LOOPBACK), trust=trust, **REQUIRED)
         return "only public CAs" in await refusal(tls)
@@ -98,6 +100,7 @@ async def test_a_retired_root_and_its_issuing_cas_stay_public(authority):
     root = Issued(RETIRED_NAME.removeprefix("CN="))
     issuing = Issued("issuing", root)
     assert await is_public(with_key(ENTRUST_EC1))
+    assert await is_public(with_key(GLOBALSIGN_CLIENT_E45))
     assert await is_public(issuing.pem)
     assert not await is_public(with_key(ENTRUST_EC1), authority.certificate_pem)
     # With this root in the trust store, its key shows that it only has the name of a public one.

@@ -12,9 +12,9 @@
 //! constraints apply, as in OpenSSL.
 
 pub(crate) mod ca;
+mod listed_roots;
 pub(crate) mod named_trust;
 pub(crate) mod public_cas;
-mod retired_roots;
 
 use std::sync::Arc;
 

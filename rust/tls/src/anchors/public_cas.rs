@@ -1,7 +1,7 @@
 //! Recognizes public CAs, which issue certificates to anybody.
 //!
 //! The system's store cannot tell them apart: companies add their own CAs to it, and a container
-//! may have none. So they are recognized by bundled lists of current and retired roots.
+//! may have none. So they are recognized by bundled lists of roots.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use x509_cert::der::asn1::AnyRef;
 use x509_cert::spki::SubjectPublicKeyInfoOwned as Key;
 
 use crate::anchors::ca::Ca;
-use crate::anchors::retired_roots;
+use crate::anchors::listed_roots;
 use crate::x509::certificate::Certificate;
 use crate::x509::signed::{content, is_signed_by};
 
@@ -24,7 +24,7 @@ pub(crate) struct PublicCas {
 }
 
 impl PublicCas {
-    /// Finds the `cas` that signatures connect to one of `roots`, or to a retired root. That also
+    /// Finds the `cas` that signatures connect to one of `roots`, or to a listed root. That also
     /// holds upwards: chain files often end with an old root that has cross-signed a listed one.
     pub(crate) fn among(
         cas: &[Arc<Ca>],
@@ -32,18 +32,18 @@ impl PublicCas {
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Self {
         let issued = |by: &Ca, ca: &Ca| by.issued(&ca.der, &ca.certificate, algorithms);
-        // The hash of a retired key verifies no signature. So a CA whose issuer is not in the trust
-        // store counts as public if it names a retired root as its issuer.
-        let is_below_retired = |ca: &Ca| {
-            retired_roots::has_name(&ca.certificate.issuer_content())
+        // The hash of a listed key verifies no signature. So a CA whose issuer is not in the trust
+        // store counts as public if it names a listed root as its issuer.
+        let is_below_listed = |ca: &Ca| {
+            listed_roots::has_name(&ca.certificate.issuer_content())
                 && !cas.iter().any(|issuer| issued(issuer, ca))
         };
-        let is_listed = |ca: &Arc<Ca>| {
+        let is_known = |ca: &Arc<Ca>| {
             leads_to(ca, roots, algorithms)
-                || has_retired_key(&ca.certificate)
-                || is_below_retired(ca)
+                || has_listed_key(&ca.certificate)
+                || is_below_listed(ca)
         };
-        let (mut trusted, mut rest): (Vec<_>, Vec<_>) = cas.iter().cloned().partition(is_listed);
+        let (mut trusted, mut rest): (Vec<_>, Vec<_>) = cas.iter().cloned().partition(is_known);
         let mut next = 0;
         while let Some(public) = trusted.get(next).cloned() {
             let is_related = |ca: &mut Arc<Ca>| issued(&public, ca) || issued(ca, &public);
@@ -58,7 +58,7 @@ impl PublicCas {
         let mut keys = self.trusted.iter().map(|ca| ca.certificate.key());
         keys.any(|key| key == certificate.key())
             || has_key_of(certificate, self.roots)
-            || has_retired_key(certificate)
+            || has_listed_key(certificate)
     }
 
     /// One of the public CAs in the trust store.
@@ -84,8 +84,8 @@ fn has_key_of(certificate: &Certificate, roots: &[TrustAnchor<'_>]) -> bool {
     content(certificate.key()).is_some_and(|own| keys.any(|key| **key == *own))
 }
 
-fn has_retired_key(certificate: &Certificate) -> bool {
-    content(certificate.key()).is_some_and(|key| retired_roots::has_key(&key))
+fn has_listed_key(certificate: &Certificate) -> bool {
+    content(certificate.key()).is_some_and(|key| listed_roots::has_key(&key))
 }
 
 fn key_of(root: &TrustAnchor<'_>) -> Option<Key> {

@@ -1,8 +1,8 @@
-//! The public roots that Mozilla no longer lists.
+//! The public roots that webpki-roots lacks, which are known only by hashes.
 //!
-//! webpki-roots has the roots that may serve browsers today. A root that it drops still has its
-//! customers, and stays in bundles for years. `public_roots.txt` therefore has every root that the
-//! crate has ever listed, the current ones included, so that no update can drop one unnoticed.
+//! webpki-roots has the roots that may serve browsers today. Other root programs also list roots for
+//! client certificates, and a retired root still has its customers. `public_roots.txt` has those, and
+//! the crate's current roots too, so that no update can drop one unnoticed.
 
 use std::collections::HashSet;
 use std::fmt::Write;
@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 
 use sha2::{Digest, Sha256};
 
-/// The hashes of each retired root's key and name.
-static RETIRED: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
+/// The hashes of the key and the name of each root that webpki-roots lacks.
+static LISTED: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
     let roots = webpki_roots::TLS_SERVER_ROOTS.iter();
     let current: HashSet<_> = roots
         .map(|root| hash(&root.subject_public_key_info))
@@ -21,16 +21,16 @@ static RETIRED: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
         .collect()
 });
 
-/// Whether a retired root has this key, which is DER without the outer tag and length.
+/// Whether a listed root has this key, which is DER without the outer tag and length.
 pub(crate) fn has_key(key: &[u8]) -> bool {
     let wanted = hash(key);
-    RETIRED.iter().any(|(key, _)| *key == wanted)
+    LISTED.iter().any(|(key, _)| *key == wanted)
 }
 
-/// Whether a retired root has this name, which is DER without the outer tag and length.
+/// Whether a listed root has this name, which is DER without the outer tag and length.
 pub(crate) fn has_name(name: &[u8]) -> bool {
     let wanted = hash(name);
-    RETIRED.iter().any(|(_, name)| *name == wanted)
+    LISTED.iter().any(|(_, name)| *name == wanted)
 }
 
 fn ever_listed() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -61,7 +61,7 @@ mod tests {
             let (key, name) = (hash(&root.subject_public_key_info), hash(&root.subject));
             assert!(
                 ever_listed().any(|listed| listed == (&key, &name)),
-                "public_roots.txt lacks the key {key}: run `python3 scripts/public_roots.py`"
+                "public_roots.txt lacks the key {key}: run `.venv/bin/python scripts/public_roots.py`"
             );
         }
     }
