@@ -308,7 +308,10 @@ def error_reply(code: int, text: str) -> Rejected:
 
 
 class QuorumMissed(Error):
-    """Too few nodes have replied to `Group.request_all`. Some may have done the work."""
+    """Too few nodes have replied to `Group.request_all`. Some may have done the work.
+
+    It is ``retry_safe`` if too few nodes were connected, because nothing was sent then.
+    """
 
     retry_default: ClassVar[RetryClass] = "unknown"
 

@@ -127,7 +127,7 @@ async def test_the_addresses_of_a_group_that_is_down_are_logged_and_hidden_from_
         pair(TrioBackend()) as (server, peer),
         zt.open_group(server, ["unix:/nowhere/inner"], name="inner") as group,
     ):
-        serve(server, "work", lambda _: group.peer_for("key"))
+        serve(server, "work", lambda _: group.peer_for("key").address)
         with pytest.raises(zt.ConnectionLost) as raised:
             await call(peer, "work")
     assert "inner" not in str(raised.value)

@@ -284,7 +284,7 @@ async def test_peer_for_returns_the_peer_that_a_key_selects_or_says_why_there_is
             await node.aclose()
         await until(lambda: not group.peers)
         with pytest.raises(zt.ConnectFailed, match=nodes[0].address) as raised:
-            group.peer_for(b"key")
+            await group.peer_for(b"key").request("who", b"")
         assert raised.value.retry_safe
     with pytest.raises(zt.Closed):
         group.peer_for(b"key")

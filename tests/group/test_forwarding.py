@@ -55,7 +55,7 @@ async def test_forwarded_requests_survive_the_replicas_replacement_of_its_connec
         first, payloads = group.peer_for("key"), [b"%d" % number for number in range(20)]
         while server.statistics().accepted < 5:
             assert await peer.request_many("work", payloads, timeout=None) == payloads
-        assert group.peer_for("key") is first
+        assert group.peer_for("key") == first
 
 
 @every_backend

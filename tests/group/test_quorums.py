@@ -43,10 +43,64 @@ async def test_a_missed_quorum_raises_with_all_results_and_is_not_retry_safe(bac
         assert missed.results == {b.address: b"b", c.address: b"c"}
 
 
-async def test_a_quorum_above_the_size_of_the_group_is_missed():
+async def test_a_quorum_above_the_size_of_a_list_is_missed_at_once():
     async with replicas(TRIO, "ab") as (group, *_):
-        with pytest.raises(zt.QuorumMissed, match="too few different nodes: 2"):
-            await group.request_all("who", b"", quorum=3)
+        with pytest.raises(zt.QuorumMissed, match="too few different nodes"):
+            await group.request_all("who", b"", quorum=3, timeout=None)
+
+
+@every_backend
+async def test_nothing_is_sent_while_too_few_nodes_are_connected(backend):
+    calls = []
+    async with replicas(backend, "ab") as (group, up, down):
+        up.handle("who", calls.append)
+        await down.aclose()
+        await until(lambda: len(group.peers) == 1)
+        with pytest.raises(zt.QuorumMissed, match=down.address) as raised:
+            await group.request_all("who", b"", quorum=2, timeout=0.05)
+        await group.request_all("who", b"last")
+    assert [message.payload for message in calls] == [b"last"]
+    assert raised.value.retry_safe
+    assert {name: error.retry_safe for name, error in raised.value.results.items()} == {
+        up.address: True,
+        down.address: True,
+    }
+
+
+@every_backend
+@pytest.mark.parametrize("is_racing", [False, True], ids=["known to be down", "ends meanwhile"])
+async def test_a_request_waits_for_the_node_that_completes_its_quorum(backend, is_racing):
+    results = {}
+    async with replicas(backend) as (group, a, b, c), backend.tasks() as tasks:
+
+        async def write():
+            if is_racing:
+                group.peers[b.address]._close()  # The engine refuses calls before the group knows.
+            results.update(await group.request_all("who", b"", quorum=2, timeout=None))
+
+        b.stop_listening()
+        for node in [c] if is_racing else [b, c]:
+            await node.aclose()
+        await until(lambda: len(group.peers) == 1 + is_racing)
+        tasks.start(write)
+        await until(lambda: group._pool.counts.running and len(group.peers) == 1)
+        assert group.statistics()[a.address].calls == is_racing
+        async with open_node(backend, c.address, node_id="c") as successor:
+            named(successor)
+            await until(lambda: results)
+        assert (results[a.address], results[c.address]) == (b"a", b"c")
+        assert group.statistics()[a.address].calls == 1
+        await until(lambda: group._tallies.router.broadcasts == 0)
+
+
+@every_backend
+async def test_a_refusal_misses_the_quorum_without_a_wait_for_an_absent_node(backend):
+    async with replicas(backend) as (group, _, refusing, down):
+        refusing.handle("who", refuse)
+        await down.aclose()
+        await until(lambda: len(group.peers) == 2)
+        with pytest.raises(zt.QuorumMissed, match="disk is full"):
+            await group.request_all("who", b"", quorum=2, timeout=None)
 
 
 @every_backend
@@ -63,9 +117,9 @@ async def test_a_node_under_two_addresses_is_called_and_counted_once(backend):
         assert await group.request_all("put", b"asked") == {node.address: b""}
         with pytest.raises(zt.QuorumMissed) as raised:
             await group.request_all("put", b"missed", quorum=2)
-        assert raised.value.results == {node.address: b""}
+        assert raised.value.retry_safe
         await group.peers[alias(node)].request("put", b"last")
-    assert calls == [b"sent", b"asked", b"missed", b"last"]
+    assert calls == [b"sent", b"asked", b"last"]
 
 
 async def test_a_second_address_that_connects_during_a_broadcast_is_not_called():

@@ -1,5 +1,7 @@
-"""A forwarded one-way message that was never sent goes to the next peer of its key."""
+"""A forwarded message that was never sent goes to the next peer of its key."""
 
+import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 
 import pytest
@@ -8,6 +10,7 @@ import ztransport as zt
 import ztransport.sync
 from tests.support.backends import every_backend, open_node
 from tests.support.blocking import connected
+from tests.support.replicas import replicas
 from tests.support.waiting import block_until, until
 from ztransport._group import rerouting
 
@@ -90,7 +93,7 @@ async def test_unsent_messages_wait_for_the_only_replica_to_restart(backend):
 
 
 @every_backend
-@pytest.mark.parametrize("cause", ["timeout", "close", "drain"])
+@pytest.mark.parametrize("cause", ["timeout", "close", "drain's timeout"])
 async def test_unsent_messages_without_a_peer_are_counted(backend, cause, monkeypatch, caplog):
     monkeypatch.setattr(rerouting, "REQUEST_TIMEOUT_SECONDS", 0 if cause == "timeout" else 3_600)
     async with stalled(backend, 1) as (router, group, unread):
@@ -100,8 +103,8 @@ async def test_unsent_messages_without_a_peer_are_counted(backend, cause, monkey
         await until(lambda: not group.peers)
         if cause == "close":
             await group.aclose()
-        elif cause == "drain":
-            assert not await router.drain(3_600)
+        elif cause == "drain's timeout":
+            assert not await router.drain(0)
         lost = len(SENT) - NARROW.subject_window_count
         await until(lambda: f"{lost} forwarded one-way messages" in caplog.text)
         assert router.statistics().undelivered == lost
@@ -123,8 +126,8 @@ async def test_a_message_for_a_named_peer_goes_to_no_other(backend):
 
 def test_a_thread_forwards_to_the_next_peer_if_its_choice_has_ended_meanwhile():
     with ExitStack() as stack:
-        (router, sender), *replicas = [stack.enter_context(connected()) for _ in range(4)]
-        nodes = {node.address: node for node, _ in replicas}
+        (router, sender), *stores = [stack.enter_context(connected()) for _ in range(4)]
+        nodes = {node.address: node for node, _ in stores}
         unread = {address: node.subscribe("event") for address, node in nodes.items()}
         group = ztransport.sync.open_group(router, list(nodes))
         block_until(lambda: len(group.peers) == 3)
@@ -167,3 +170,118 @@ async def test_an_unsent_message_is_not_dropped_at_the_deadline_of_an_older_one(
         assert router.statistics().undelivered == 1
         async with open_node(backend, node.address, drain_timeout=0) as successor:
             assert (await anext(successor.subscribe("event"))).payload == b"newer"
+
+
+@asynccontextmanager
+async def without_a_store(backend):
+    """Yield a router whose only store is down, that address, a caller, and a log of forwards."""
+    async with open_node(backend) as store:
+        address = store.address
+    async with (
+        open_node(backend, drain_timeout=0) as router,
+        open_node(backend, None, drain_timeout=0) as client,
+    ):
+        group, routed = await zt.open_group(router, [address]), []
+        router.handle("event", lambda each: routed.append(each.forward(group.peer_for("key"))))
+        yield router, address, await client.connect(router.address), routed
+
+
+@every_backend
+@pytest.mark.parametrize("is_draining", [False, True])
+async def test_messages_wait_in_order_until_a_peer_is_connected(backend, is_draining, monkeypatch):
+    monkeypatch.setattr(rerouting, "REQUEST_TIMEOUT_SECONDS", 3_600)
+    async with (
+        without_a_store(backend) as (router, address, peer, routed),
+        backend.tasks() as tasks,
+    ):
+        await peer.send_many("event", KEYS, metadata={"customer": b"7"})
+        await until(lambda: len(routed) == len(KEYS))
+        if is_draining:
+            tasks.start(lambda: router.drain(3_600))
+            await peer._closes_within(0.05)
+        async with open_node(backend, address, drain_timeout=0) as store:
+            events = store.subscribe("event")
+            got = [await anext(events) for _ in KEYS]
+        assert [(each.payload, each.metadata) for each in got] == [
+            (key, {"customer": b"7"}) for key in KEYS
+        ]
+        assert router.statistics().undelivered == 0
+
+
+@every_backend
+async def test_a_request_waits_until_a_peer_is_connected(backend, monkeypatch):
+    monkeypatch.setattr(rerouting, "REQUEST_TIMEOUT_SECONDS", 3_600)
+    replies = []
+    async with without_a_store(backend) as (_, address, peer, routed), backend.tasks() as tasks:
+
+        async def call():
+            replies.append(await peer.request("event", b"tea", timeout=None))
+
+        tasks.start(call)
+        await until(lambda: routed)
+        async with open_node(backend, address) as store:
+            store.handle("event", lambda message: message.payload.upper())
+            await until(lambda: replies)
+    assert replies == [b"TEA"]
+
+
+@every_backend
+async def test_a_request_without_a_peer_fails_as_retry_safe_and_names_no_address(
+    backend, monkeypatch
+):
+    monkeypatch.setattr(rerouting, "REQUEST_TIMEOUT_SECONDS", 0)
+    async with without_a_store(backend) as (_, address, peer, _):
+        with pytest.raises(zt.ConnectionLost, match="no next hop") as raised:
+            await peer.request("event", b"tea")
+    assert raised.value.retry_safe
+    assert address not in str(raised.value)
+
+
+def test_a_threads_messages_and_requests_wait_until_a_peer_is_connected(monkeypatch):
+    monkeypatch.setattr(rerouting, "REQUEST_TIMEOUT_SECONDS", 3_600)
+    with connected() as (store, _):
+        address, cluster = store.address, store.cluster
+    with connected() as (router, sender), ThreadPoolExecutor() as threads:
+        group, routed = ztransport.sync.open_group(router, [address]), []
+        router.handle("event", lambda each: routed.append(each.forward(group.peer_for("key"))))
+        with pytest.raises(zt.ConnectFailed, match=address):
+            group.peer_for("key").request("event", b"")
+        sender.send("event", b"sent")
+        reply = threads.submit(sender.request, "event", b"asked", timeout=None)
+        block_until(lambda: len(routed) == 2)
+        with ztransport.sync.open_node(address, cluster=cluster, node_id="s", tls=None) as store:
+            got = []
+            store.handle("event", lambda message: got.append(message.payload) or b"done")
+            assert reply.result() == b"done"
+            block_until(lambda: len(got) == 2)
+    assert sorted(got) == [b"asked", b"sent"]
+
+
+@every_backend
+async def test_each_chosen_peer_keeps_its_own_key(backend):
+    async with replicas(backend) as (group, *nodes), open_node(backend, None) as client:
+        unread = {node.address: node.subscribe("event") for node in nodes}
+        gone = nodes[0]
+        chosen = {key: group.peer_for(key) for key in map(b"%d".__mod__, range(60))}
+        keys = [key for key, peer in chosen.items() if peer.address == gone.address]
+        await gone.aclose()
+        await until(lambda: len(group.peers) == 2)
+        async with open_node(backend) as front:
+            front.handle("event", lambda message: message.forward(chosen[message.payload]))
+            peer = await client.connect(front.address)
+            for key in keys:
+                await peer.send("event", key)
+                assert (await anext(unread[group.peer_for(key).address])).payload == key
+
+
+@every_backend
+async def test_a_chosen_peer_serves_as_the_peer_itself(backend):
+    async with replicas(backend, "a") as (group, node):
+        chosen, peer = group.peer_for("key"), group.peers[node.address]
+        assert isinstance(chosen, zt.Peer)
+        assert chosen == peer == group.peer_for("other")
+        assert {peer: "found"}[chosen] == "found"
+        assert (repr(chosen), weakref.ref(chosen)()) == (repr(peer), peer)
+        async with chosen as entered:
+            assert await entered.request("who", b"") == b"a"
+        assert not peer.is_up

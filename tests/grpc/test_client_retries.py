@@ -164,7 +164,7 @@ async def test_a_refused_stream_moves_on_if_it_waits_at_a_server_that_sends_goaw
         async with opened("group", full, refusing) as group, trio.open_nursery() as tasks:
             await until(lambda: len(group.peers) == 2)
             keys = (str(number) for number in range(1_000))
-            key = next(each for each in keys if group.peer_for(each) is group.peers[refusing])
+            key = next(each for each in keys if group.peer_for(each) == group.peers[refusing])
             tasks.start_soon(as_request, group.peers[full])
             await until(lambda: running)
             async with group.open_stream(ECHO, b"x", key=key) as stream:

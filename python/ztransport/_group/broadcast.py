@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from ztransport._buffers import checked_view
-from ztransport._errors import Closed, ConfigurationError, Error, Overloaded, QuorumMissed
-from ztransport._group import verdicts
+from ztransport._errors import Closed, ConfigurationError, Error, Overloaded
+from ztransport._group import quorums, verdicts
 from ztransport._group.calls import Call, ask, frozen
 from ztransport._group.pool import outlast
-from ztransport._group.replica import described
 from ztransport._ztransport import Router, Tally
 from ztransport.config import COUNT_MAX, REQUEST_TIMEOUT_SECONDS, check_range, check_seconds
 
@@ -21,9 +20,6 @@ if TYPE_CHECKING:
     from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
     from ztransport._types import Metadata, Payload
-
-REASONS_MAX: Final = 5
-"""The maximum number of replicas' errors that the text of a `QuorumMissed` quotes."""
 
 
 async def _wait_for_dial(call: Call, replica: Replica) -> None:
@@ -136,16 +132,32 @@ class Tallies:
     async def finish(self, tally: Tally) -> dict[str, bytes | Error]:
         """Complete a broadcast that the extension could not, and return its results.
 
-        Either no replica was connected, so that nothing was sent, or a request was deferred.
+        Either too few nodes were connected, so that nothing was sent, or a request was deferred.
         """
-        pool, call = self._pool, self.call_of(tally)
+        call = self.call_of(tally)
         if not tally.size:
-            with call:
-                await call.wait_for_connection()
-            if (waiter := tally.request_all(call.seconds_left())) is not None:
-                await waiter
-            if not tally.size:
-                raise call.final(pool.closed_error())
+            await self._begin(call, tally)
+        while True:
+            await self._wait_for_decision(call, tally)
+            if (results := tally.success()) is not None:
+                return results
+            if not (substitutes := await quorums.wait_for_substitutes(call, tally)):
+                raise call.final(quorums.missed(tally))
+            for replica in substitutes:
+                self._pool.tasks.start(self._request, call, tally, tally.reopen(replica))
+
+    async def _begin(self, call: Call, tally: Tally) -> None:
+        with call:
+            await call.wait_for_connection()
+            if tally.quorum is not None:
+                await quorums.wait_for_nodes(call, self.router, tally.quorum)
+        if (waiter := tally.request_all(call.seconds_left())) is not None:
+            await waiter
+        if not tally.size:
+            raise call.final(self._pool.closed_error())
+
+    async def _wait_for_decision(self, call: Call, tally: Tally) -> None:
+        pool = self._pool
         pool.resume()
         self._handle_deferred()
         while not tally.is_decided:
@@ -158,9 +170,6 @@ class Tallies:
             else:
                 await pool.wait(tally)
                 self._handle_deferred()
-        if (results := tally.success()) is None:
-            raise call.final(_quorum_error(tally))
-        return results
 
     async def join(self, seconds: float) -> None:
         """Wait up to ``seconds`` for the broadcasts' requests, even if this task is cancelled."""
@@ -211,15 +220,3 @@ class Tallies:
         except BaseException:
             tally.put(position, call.final(Closed("the request was cancelled", "unknown")))
             raise
-
-
-def _quorum_error(tally: Tally) -> QuorumMissed:
-    results = tally.results()
-    errors = [(name, each) for name, each in results.items() if isinstance(each, Error)]
-    reasons = [f"{name}: {described(error)}" for name, error in errors[:REASONS_MAX]]
-    if tally.quorum is not None and len(results) < tally.quorum:
-        reasons.append(f"the group has too few different nodes: {len(results)}")
-    text = f"{tally.replies} of the {tally.quorum} nodes of the quorum have replied"
-    missed = QuorumMissed(f"{text}: {'; '.join(reasons)}")
-    missed.results = results
-    return missed

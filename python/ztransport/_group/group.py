@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Sequence
-from functools import partial
 from types import TracebackType
 from typing import ClassVar, Final, Self, get_args
 
@@ -22,9 +21,10 @@ from ztransport._group import verdicts
 from ztransport._group.balancer import key_hash
 from ztransport._group.broadcast import Tallies
 from ztransport._group.calls import Call, StreamCall, abandon, begin, frozen, open_stream
+from ztransport._group.chosen import chosen_peer
 from ztransport._group.hedging import Hedger, Superseded
 from ztransport._group.pool import STOP_SECONDS, Pool
-from ztransport._group.rerouting import reroute
+from ztransport._group.rerouting import Rerouter
 from ztransport._group.sending import send_to_one, send_to_rest
 from ztransport._group.sources import first_dials, source_of
 from ztransport._group.statistics import GroupPeerStatistics
@@ -71,7 +71,8 @@ class Group:
         self._node_token = pool.node._node_token
         self._hedger = Hedger(pool)
         self._tallies = Tallies(pool)
-        pool.node._open_group(pool.number, partial(reroute, pool))
+        self._rerouter = Rerouter(pool)
+        pool.node._open_group(pool.number, self._rerouter.forward_stranded)
 
     def __repr__(self) -> str:
         return f"<Group {self._pool.name}>"
@@ -104,10 +105,7 @@ class Group:
         A peer ends with its connection: look it up for each call.
         """
         peers = {each.name: each.peer for each in self._pool.replicas.values() if each.is_connected}
-        usable = {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
-        for peer in usable.values():
-            peer._set_route(0)  # Messages forwarded to a peer chosen by name are never rerouted.
-        return usable
+        return {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
 
     async def peers_changed(self) -> None:
         """Wait until a peer is added to `peers` or removed, also by a reconnection.
@@ -122,24 +120,28 @@ class Group:
     def peer_for(self, key: bytes | str) -> Peer:
         """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
 
-        Calls that go to it directly are not retried, and do not count towards its health. A peer
-        ends with its connection: look it up for each call. If it ends before a forwarded one-way
-        message is sent, that message goes to the key's next peer.
+        The result remembers its key. If its peer has ended, or no peer is connected, a forwarded
+        message waits for the key's next peer, for up to 5 seconds.
+
+        Other calls that go to it directly do not wait, are not retried, and do not count towards
+        its health. If no peer was connected, every other use of it raises `ConnectFailed`. A peer
+        ends with its connection: look it up for each call. Compare peers with ``==``.
 
         Args:
             key: A routing key, as for `request`.
 
         Raises:
-            ConnectFailed: No peer is connected.
+            ConnectFailed: The group's source has not named any peer yet.
             Closed: The group is closed.
         """
         pool, hashed = self._pool, key_hash(key_bytes(key))
         if pool.cancelled:
             pool.resume()
-        if not pool.is_closing and (peer := pool.peer_of(hashed)) is not None:
-            peer._set_route(pool.route(hashed))
-            return peer
-        raise pool.closed_error() if pool.is_closing else pool.disconnected_error()
+        if pool.is_closing:
+            raise pool.closed_error()
+        if not pool.has_had_replicas:
+            raise pool.disconnected_error()
+        return chosen_peer(self._rerouter, hashed, pool.peer_of(hashed))
 
     async def _closes_within(self, seconds: float) -> bool:
         """Wait up to ``seconds``, and return whether the group now refuses calls permanently."""
@@ -291,6 +293,9 @@ class Group:
         Ejected peers get the request too. An unreachable one has its last error in the result. A
         node that is connected under several addresses is called once, and has one result.
 
+        With a ``quorum``, nothing is sent until that many nodes are connected. The wait for them
+        ends while a quarter of ``timeout``, or a second, is left for the replies.
+
         Args:
             subject: The name that selects the peer's handler: 1 to 255 bytes.
             payload: The message, as `bytes` or another buffer.
@@ -302,7 +307,8 @@ class Group:
                 Default: none.
 
         Raises:
-            QuorumMissed: All requests have ended, and fewer than ``quorum`` nodes have replied.
+            QuorumMissed: Fewer than ``quorum`` nodes have replied. It is ``retry_safe`` if too few
+                were connected, so that nothing was sent.
             DeadlineExceeded: No peer was connected within ``timeout``.
             Closed: The group is closed.
             ShuttingDown: This node has drained, and no peer is connected.

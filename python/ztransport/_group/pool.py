@@ -35,6 +35,10 @@ if TYPE_CHECKING:
 LASTING_SECONDS: Final = 1.0
 """A connection that lasts longer than this resets the backoff between dials."""
 
+RESTART_SECONDS: Final = 5.0
+RESTART_PAUSE_SECONDS: Final = 0.1
+"""For how long an outage may be a restart, and the pause between dials meanwhile if calls wait."""
+
 WIDEN_PAUSE_SECONDS: Final = 1.0
 """The pause after a failed dial of a further connection to a replica."""
 
@@ -47,6 +51,9 @@ PROBE_PAYLOAD: Final = b"\1"
 """An empty probe would get `NoHandler` from current nodes too, which counts as a fault."""
 
 PROBE_SECONDS: Final = 1.0
+
+REPLY_SECONDS: Final = 1.0
+"""The most time that a wait for peers leaves for the reply, like the engine's `give_up_early`."""
 
 POLL_SECONDS: Final = 0.02
 """The interval of checks for the end of streams and forwarded calls, which no event reports."""
@@ -119,6 +126,11 @@ class Pool(verdicts.ReplicaSet):
         self.cancelled: list[Callable[[], None]] = []
         """The functions that restart the tasks which the program has cancelled."""
         self.source_error = ""
+        self.is_fixed = False
+        """Whether the source is a list of addresses, so that no other replica will appear."""
+        self.has_had_replicas = False
+        self.waiting_calls = 0
+        """The forwards and quorums that wait for a connection, and so shorten `_pause`."""
         self.is_closing = False
         """Whether new calls are refused. Running ones continue until `is_closed`."""
         self.is_closed = False
@@ -171,6 +183,7 @@ class Pool(verdicts.ReplicaSet):
         for name, target in targets.items():
             if name not in self.replicas and not self.is_closed:
                 replica = self.replicas[name] = Replica(name, target, Notifier(self.node.engine))
+                self.has_had_replicas = True
                 self.keep_running(self._keep_connected, replica)
         self.changed.notify()
 
@@ -255,6 +268,19 @@ class Pool(verdicts.ReplicaSet):
         finally:
             del self._waits[token]
 
+    async def wait_until(self, has_peers: Callable[[], bool], end: float) -> bool:
+        """Wait until ``has_peers()``. Return `False` at ``end``, or if no dial will follow."""
+        self.resume()
+        self.waiting_calls += 1
+        try:
+            while not has_peers():
+                if self.is_closed or self.node._has_stopped_calling or self.now() >= end:
+                    return False
+                await self.wait(self.changed, max(end - self.now(), 0.0))
+        finally:
+            self.waiting_calls -= 1
+        return True
+
     async def peers_changed(self, seen: int | None = None) -> int:
         """Wait until `peer_changes` differs from ``seen``, or from its value now; return it."""
         self.resume()
@@ -279,7 +305,7 @@ class Pool(verdicts.ReplicaSet):
 
     def _reasons(self) -> str:
         reasons = [self.source_error] if self.source_error else []
-        for name, replica in self.replicas.items():
+        for name, replica in list(self.replicas.items()):  # Any thread may get here.
             error = replica.last_error
             reasons.append(f"{name}: {'no handshake yet' if error is None else described(error)}")
         return "".join(f"\n  {reason}" for reason in reasons) or " it has no peers"
@@ -305,13 +331,6 @@ class Pool(verdicts.ReplicaSet):
             with suppress(Error):  # If its connection has just ended, the key moves on.
                 return self.usable(replica)
         return None
-
-    def route(self, key_hash: int) -> int:
-        """Pack the group's number and a key's hash into a *route*, for a forwarded message.
-
-        If the message's peer ends before it is sent, `rerouting` chooses another peer by this key.
-        """
-        return self.number << 32 | key_hash
 
     def probe(self, replica: Replica) -> None:
         """Check in the background that a peer's event loop responds; if not, stop using it."""
@@ -456,7 +475,8 @@ class Pool(verdicts.ReplicaSet):
 
         while not replica.is_removed:
             if not replica.is_connected:  # It may be, if this task was restarted.
-                await backoff.retry(partial(self._dial, replica), failed, self.sleep)
+                sleep = partial(self._pause, self.now())
+                await backoff.retry(partial(self._dial, replica), failed, sleep)
             assert replica.peer is not None
             who = "a gRPC server" if self.is_grpc else replica.peer.node_id
             place, began, calls = f"{who} at {replica.target.address}", self.now(), replica.calls
@@ -468,7 +488,21 @@ class Pool(verdicts.ReplicaSet):
             pause = 0.0 if has_lasted and is_graceful else backoff.next()
             if pause > LASTING_SECONDS:  # Broadcasts do not wait that long for the next dial.
                 self._end_pending(replica)
-            await self.sleep(pause)
+            await self._pause(self.now(), pause)
+
+    async def _pause(self, down_since: float, seconds: float) -> None:
+        """Sleep between two dials, but only briefly if calls wait for a replica that restarts.
+
+        A rolling restart stops the next replica as soon as this one listens. A group that backs off
+        for a second would then have too few connections, although enough replicas are up.
+        """
+        end = self.now() + seconds
+        step = max(RESTART_PAUSE_SECONDS, self.node._limits.redial_base_ms / 1_000)
+        while self.now() + step < min(end, down_since + RESTART_SECONDS) and not self.is_closed:
+            await self.sleep(step)
+            if self.waiting_calls:
+                return
+        await self.sleep(end - self.now())
 
     def _log_failed_dial(self, replica: Replica, place: str, error: Error, pause: float) -> None:
         """Log a failed dial.
@@ -530,6 +564,14 @@ class Pool(verdicts.ReplicaSet):
         """Keep a retired connection open for its forwarded calls, which hold no reference to it."""
         while self._is_used(peer, with_streams=False):
             await self.wait(self._closed, POLL_SECONDS)
+
+
+def last_chance(now: float, deadline: float) -> float:
+    """Return when to stop waiting for peers: while a quarter of the time, or a second, is left.
+
+    A request that is sent later would time out, and its caller could not know whether it has run.
+    """
+    return deadline - min(REPLY_SECONDS, (deadline - now) / 4)
 
 
 async def outlast(node: Node, notifier: Notifier, seconds: float) -> None:

@@ -71,6 +71,11 @@ class Replica(Endpoint):
         return self.is_unhealthy and self.health in ("unavailable", "not serving")
 
     @property
+    def is_usable(self) -> bool:
+        """Whether a call could be sent now. `connection` in the extension has the same rule."""
+        return self.is_connected and self.peer is not None and self.peer._takes_calls
+
+    @property
     def load(self) -> int:
         """The running calls or the open streams, whichever are more; the edge's may be both."""
         peer = self.peer

@@ -1,24 +1,42 @@
-"""Sends forwarded one-way messages to a group's next peer if theirs ends before they are sent.
+"""Forwarded messages that wait for a group's next peer, because their key has none.
 
-The engine keeps such *stranded* messages with their keys (`calls/stranded.rs`). They have not left
-this node, so none is handled twice.
+The engine keeps such *stranded* one-way messages in order, with their keys (`calls/stranded.rs`).
+A request waits in a task of its own. Neither has left this node, so none is handled twice.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
-from ztransport._group.pool import POLL_SECONDS
+from ztransport._errors import ConnectionLost, Error, ShuttingDown
+from ztransport._group.pool import POLL_SECONDS, last_chance
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from ztransport._group.pool import Pool
+    from ztransport._ztransport import Message
 
 
-def reroute(pool: Pool) -> None:
-    """Forward a group's unsent messages to other peers, in a task if none is connected yet."""
-    if not _forward_stranded(pool):
-        pool.tasks.start(_forward_when_connected, pool)
+class Rerouter:
+    """Forwards the messages of one group that had no peer. The extension calls its methods."""
+
+    def __init__(self, pool: Pool) -> None:
+        self.pool = pool
+        self.start_task: Callable[..., None] = pool.tasks.start
+        """The blocking API replaces this with a function that any thread may call."""
+
+    def forward_stranded(self) -> None:
+        """Forward the stranded messages, in a task if no peer is connected yet."""
+        if not _forward_stranded(self.pool):
+            self.pool.tasks.start(_forward_when_connected, self.pool)
+
+    def forward_later(self, request: Message, subject: str, key_hash: int) -> None:
+        """Forward a request once its key has a peer, or else fail it as retry-safe."""
+        self.pool.counts.count_running()
+        self.start_task(_forward_request, self.pool, request, subject, key_hash)
 
 
 def _forward_stranded(pool: Pool) -> bool:
@@ -31,19 +49,49 @@ def _forward_stranded(pool: Pool) -> bool:
 async def _forward_when_connected(pool: Pool) -> None:
     """Let each message wait for a peer as long as `Group.send` does by default, then drop it."""
     has_stranded = True
+    pool.waiting_calls += 1
     try:
         pool.resume()
-        while (has_stranded := not _forward_stranded(pool)) and _may_dial(pool):
+        while (has_stranded := not _forward_stranded(pool)) and not pool.node._has_stopped_calling:
             pool.node._expire_stranded(pool.number, pool.now(), REQUEST_TIMEOUT_SECONDS)
             await pool.wait(pool.changed, POLL_SECONDS)
     finally:
+        pool.waiting_calls -= 1
         # If none was left, nothing is dropped: a message that another thread has just stranded
         # gets a task of its own.
         if has_stranded:
             pool.node._drop_stranded(pool.number)
 
 
-def _may_dial(pool: Pool) -> bool:
-    """Whether the group may still connect. A draining node dials only while its handlers run."""
-    node = pool.node
-    return not (node._is_draining and pool.balancer.is_empty and node._running_handlers() == 0)
+async def _forward_request(pool: Pool, request: Message, subject: str, key_hash: int) -> None:
+    end = pool.now() + REQUEST_TIMEOUT_SECONDS
+    is_forwarded, cause = False, None
+    try:
+        if request.deadline is not None:
+            end = min(end, last_chance(pool.now(), request.deadline))
+        attempt = partial(_try_forward, pool, request, subject, key_hash)
+        is_forwarded = await pool.wait_until(attempt, end)
+    except Error as error:
+        cause = error
+    finally:
+        pool.counts.end()
+        if not is_forwarded and not pool.node._is_closed:
+            _fail(pool, request, cause or pool.disconnected_error())
+
+
+def _try_forward(pool: Pool, request: Message, subject: str, key_hash: int) -> bool:
+    if (peer := pool.peer_of(key_hash)) is None:
+        return False
+    try:
+        request.forward(peer, subject)
+    except (ConnectionLost, ShuttingDown):
+        return False  # The pool has yet to learn that this connection is ending.
+    return True
+
+
+def _fail(pool: Pool, request: Message, cause: Error) -> None:
+    """Log why a request was not forwarded. Its caller learns no address of this node's peers."""
+    hidden = ConnectionLost("no next hop has accepted the request", "not_started")
+    request.defer().fault(hidden.passed_on())
+    if pool.log is not None:
+        pool.log.failed(request.subject, cause)

@@ -89,6 +89,7 @@ class Addresses:
 
     def start(self, pool: Pool) -> None:
         """Give the pool its peers."""
+        pool.is_fixed = True
         pool.update(self._targets)
 
 

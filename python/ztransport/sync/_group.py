@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 import ztransport as awaited
@@ -12,6 +13,7 @@ from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
 from ztransport._group.balancer import key_hash
 from ztransport._group.calls import frozen
+from ztransport._group.chosen import chosen_peer, unwrapped
 from ztransport._group.group import FOR_OPENING, check_node, key_bytes
 from ztransport._group.sending import send_to_rest
 from ztransport._group.statistics import GroupPeerStatistics
@@ -40,6 +42,7 @@ class Group(Closable[awaited.Group]):
         super().__init__(inner, loop)
         self._router = inner._tallies.router
         self._seen = threading.local()
+        inner._rerouter.start_task = partial(loop.soon_if_running, inner._pool.tasks.start)
 
     def _exit(self, _error: BaseException | None, /) -> None:
         self._loop.do_close(self._inner.__aexit__, None, None, None)
@@ -76,24 +79,29 @@ class Group(Closable[awaited.Group]):
     def peer_for(self, key: bytes | str) -> Peer:
         """Return the peer that ``key`` selects now, as in ``message.forward(group.peer_for(key))``.
 
-        Calls that go to it directly are not retried, and do not count towards its health. A peer
-        ends with its connection: look it up for each call. If it ends before a forwarded one-way
-        message is sent, that message goes to the key's next peer.
+        The result remembers its key. If its peer has ended, or no peer is connected, a forwarded
+        message waits for the key's next peer, for up to 5 seconds.
+
+        Other calls that go to it directly do not wait, are not retried, and do not count towards
+        its health. If no peer was connected, every other use of it raises `ConnectFailed`. A peer
+        ends with its connection: look it up for each call. Compare peers with ``==``.
 
         Args:
             key: A routing key, as for `request`.
 
         Raises:
-            ConnectFailed: No peer is connected.
+            ConnectFailed: The group's source has not named any peer yet.
             Closed: The group is closed.
         """
-        hashed = key_hash(key_bytes(key))
-        peer = self._inner._engine.call(self._router.peer_for, hashed)
+        group, hashed = self._inner, key_hash(key_bytes(key))
+        peer = group._engine.call(self._router.peer_for, hashed)
         if peer is None or peer is NotImplemented:
-            peer = self._loop.call(self._inner.peer_for, key)
-        chosen = Peer(peer, self._loop)
-        chosen._route = self._inner._pool.route(hashed)
-        return chosen
+            chosen = self._loop.call(group.peer_for, key)
+        else:
+            chosen = chosen_peer(group._rerouter, hashed, peer)
+        proxy = Peer(unwrapped(chosen), self._loop)
+        proxy._chosen = chosen
+        return proxy
 
     def statistics(self) -> dict[str, GroupPeerStatistics]:
         """Return the state and the counters of each peer, connected or not, by name."""
@@ -197,6 +205,9 @@ class Group(Closable[awaited.Group]):
         Ejected peers get the request too. An unreachable one has its last error in the result. A
         node that is connected under several addresses is called once, and has one result.
 
+        With a ``quorum``, nothing is sent until that many nodes are connected. The wait for them
+        ends while a quarter of ``timeout``, or a second, is left for the replies.
+
         Args:
             subject: The name that selects the peer's handler: 1 to 255 bytes.
             payload: The message, as `bytes` or another buffer.
@@ -207,7 +218,8 @@ class Group(Closable[awaited.Group]):
                 Default: none.
 
         Raises:
-            QuorumMissed: All requests have ended, and fewer than ``quorum`` nodes have replied.
+            QuorumMissed: Fewer than ``quorum`` nodes have replied. It is ``retry_safe`` if too few
+                were connected, so that nothing was sent.
             DeadlineExceeded: No peer was connected within ``timeout``.
             Closed: The group is closed.
             ShuttingDown: This node has drained, and no peer is connected.

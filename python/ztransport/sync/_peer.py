@@ -198,8 +198,8 @@ class Message(Handle[awaited.Message]):
 
             node.handle("orders.get", lambda message: message.forward(peer))
         """
-        forward = self._inner._forward_routed
-        arguments = peer._inner, subject, getattr(peer, "_route", 0)
+        forward = self._inner.forward
+        arguments = getattr(peer, "_chosen", peer._inner), subject
         if _at_once(self._inner.peer._engine, forward, *arguments) is NotImplemented:
             self._loop.do(forward, *arguments)
 
@@ -239,12 +239,10 @@ class Peer(Closable[awaited.Peer]):
     and `TypeError` for an argument of the wrong type, such as a `str` payload.
     """
 
-    __slots__ = ("_route",)
+    __slots__ = ("_chosen",)
 
-    _route: int
-    """The group and key that chose this peer. Only `Group.peer_for` sets it, so that a forwarded
-    message can go to the key's next peer if this one ends.
-    """
+    _chosen: awaited.Peer
+    """The view that carries a key, for `Message.forward`. Only `Group.peer_for` sets it."""
 
     def _exit(self, _error: BaseException | None, /) -> None:
         inner = self._inner

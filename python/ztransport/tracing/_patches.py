@@ -102,7 +102,7 @@ def _instrument(tracer: Tracer) -> None:
     _replace(Peer, "open_stream", _opening(Peer.open_stream, tracer))
     _replace(Group, "_open_stream", _opening_in_group(Group._open_stream, tracer))
     _replace(Message, "defer", deferring(Message.defer))
-    for name in ("forward", "_forward_or_give_up", "_forward_pinned", "_forward_routed"):
+    for name in ("forward", "_forward_or_give_up", "_forward_pinned"):
         _replace(Message, name, forwarding(getattr(Message, name)))
     for name in ("_handle", "_handle_prefix", "_handle_stream", "_handle_stream_prefix"):
         is_by_prefix = name.endswith("_prefix")

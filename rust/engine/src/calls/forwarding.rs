@@ -2,14 +2,12 @@
 //! requests with their replies, and one-way messages, which wait here for flow-control credit.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use ztransport_proto::event::{Body, Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
-use super::stranded::{Entry, Route};
 use super::subjects::{BLOCKED_SUBJECTS_MAX, Offered, SubjectQueues};
 use super::{Caller, Calls, Location, Request};
 use crate::batch::{Batch, PeerEvent};
@@ -37,6 +35,15 @@ pub struct Forward<'a> {
     pub body: Body<'a>,
     /// The encoded metadata.
     pub metadata: &'a [u8],
+}
+
+/// How the application has chosen the next hop of a message. The engine only compares the fields.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    /// The number of the group of peers, which is unique within the engine.
+    pub group: u32,
+    /// The hash of the key that selects one of them.
+    pub key: u32,
 }
 
 /// Ties a queued request to one connection. On a later one it could overtake its predecessors,
@@ -69,7 +76,7 @@ pub(super) struct Forwarded {
     has_credit: bool,
     body: Bytes,
     metadata: Box<[u8]>,
-    route: Option<Route>,
+    pub(super) route: Option<Route>,
 }
 
 impl Forwarded {
@@ -259,9 +266,8 @@ impl Calls {
         self.forward_send(connections, peers, forward, credit, message.route)
     }
 
-    /// Returns the bytes of the requests and messages from `from` that are still queued for
-    /// forwarding.
-    pub(crate) fn forwarded_bytes(&self, from: ConnectionKey) -> usize {
+    /// Returns the bytes of the requests and messages from `from` that are queued for a peer.
+    pub(super) fn queued_bytes_from(&self, from: ConnectionKey) -> usize {
         let calls = self
             .forwarded
             .get(&from)
@@ -276,7 +282,7 @@ impl Calls {
             .values()
             .flat_map(|queue| queue.messages.iter());
         let messages = messages.map(|message| message.bytes_from(from));
-        calls.chain(messages).sum::<usize>() + self.stranded_bytes(from)
+        calls.chain(messages).sum::<usize>()
     }
 
     /// Sends the one-way messages queued for a peer, as far as its flow-control credit allows.
@@ -308,34 +314,6 @@ impl Calls {
             Offered::Consumed
         });
         messages.has_unvisited()
-    }
-
-    /// Ends the messages queued for a peer that will never take them. Those with a route are
-    /// stranded. The others are counted and reported as lost, and their senders get the credit back.
-    pub(super) fn end_undelivered<O: Os>(
-        &mut self,
-        connections: &mut Connections<O>,
-        nodes: &mut Nodes<O>,
-        node: u32,
-        to: PeerKey,
-        messages: SubjectQueues<Forwarded>,
-        failure: &Failure,
-    ) {
-        for (subject, queue) in messages.into_queues() {
-            let mut lost = 0;
-            for message in queue {
-                if let Some(route) = message.route {
-                    let entry = Entry::new(Arc::clone(&subject), route, to, message);
-                    self.strand(nodes, node, route.group, entry, failure);
-                } else {
-                    message.release(connections, to);
-                    lost += 1;
-                }
-            }
-            if lost > 0 {
-                report_undelivered(nodes, node, to, &subject, lost, failure);
-            }
-        }
     }
 
     /// Propagates the cancellation of a forwarded request to the next hop, and sends the fault that

@@ -20,8 +20,7 @@ use ztransport_proto::event::{self, Body, Event};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
-pub use forwarding::Forward;
-pub use stranded::Route;
+pub use forwarding::{Forward, Route};
 
 use crate::batch::{Batch, PeerEvent};
 use crate::connections::{Connections, Ended};

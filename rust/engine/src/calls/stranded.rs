@@ -1,6 +1,6 @@
-//! Forwarded one-way messages whose next hop has ended before they were sent.
+//! Forwarded one-way messages that have no next hop: it has ended, or none was connected.
 //!
-//! The application chose that hop from a group of peers, so another one can take such a *stranded*
+//! The application chooses that hop from a group of peers, so any of them can take such a *stranded*
 //! message. It waits here until the application names that peer or gives up. Meanwhile it keeps its
 //! sender's credit, and later messages for the group queue behind it.
 
@@ -8,7 +8,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::Calls;
-use super::forwarding::{Forward, Forwarded, refused, report_undelivered};
+use super::forwarding::{Forward, Forwarded, Route, refused, report_undelivered};
+use super::subjects::SubjectQueues;
 use crate::batch::PeerEvent;
 use crate::connections::Connections;
 use crate::error::{Failure, FailureKind, Refusal};
@@ -16,17 +17,8 @@ use crate::keys::{ConnectionKey, PeerKey};
 use crate::os::Os;
 use crate::peers::{Nodes, Peers};
 
-/// How the application has chosen the next hop of a message. The engine only compares the fields.
-#[derive(Clone, Copy, Debug)]
-pub struct Route {
-    /// The number of the group of peers, which is unique within the engine.
-    pub group: u32,
-    /// The hash of the key that selects one of them.
-    pub key: u32,
-}
-
 /// A stranded message.
-pub(super) struct Entry {
+struct Entry {
     subject: Arc<str>,
     key: u32,
     /// The hop that the message was meant for, whose backlog it may count against.
@@ -37,7 +29,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn new(subject: Arc<str>, route: Route, hop: PeerKey, message: Forwarded) -> Entry {
+    fn new(subject: Arc<str>, route: Route, hop: PeerKey, message: Forwarded) -> Entry {
         Entry {
             subject,
             key: route.key,
@@ -57,7 +49,7 @@ pub(super) struct Stranded {
 
 impl Calls {
     /// Keeps a message for another peer of its group. The first one is reported to the application.
-    pub(super) fn strand<O: Os>(
+    fn strand<O: Os>(
         &mut self,
         nodes: &mut Nodes<O>,
         node: u32,
@@ -76,8 +68,36 @@ impl Calls {
         stranded.entries.push_back(entry);
     }
 
+    /// Ends the messages queued for a peer that will never take them. Those with a route are
+    /// stranded. The others are counted and reported as lost, and their senders get the credit back.
+    pub(super) fn end_undelivered<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &mut Nodes<O>,
+        node: u32,
+        to: PeerKey,
+        messages: SubjectQueues<Forwarded>,
+        failure: &Failure,
+    ) {
+        for (subject, queue) in messages.into_queues() {
+            let mut lost = 0;
+            for message in queue {
+                if let Some(route) = message.route {
+                    let entry = Entry::new(Arc::clone(&subject), route, to, message);
+                    self.strand(nodes, node, route.group, entry, failure);
+                } else {
+                    message.release(connections, to);
+                    lost += 1;
+                }
+            }
+            if lost > 0 {
+                report_undelivered(nodes, node, to, &subject, lost, failure);
+            }
+        }
+    }
+
     /// Like [`Calls::forward_send`], for a message with a route. It is stranded if its next hop has
-    /// ended since the application chose that.
+    /// ended, or is the default key, which no peer has.
     pub(crate) fn forward_routed<O: Os>(
         &mut self,
         (connections, nodes, peers): (&mut Connections<O>, &mut Nodes<O>, &Peers),
@@ -95,7 +115,7 @@ impl Calls {
         let (subject, hop) = (forward.subject.into(), forward.to);
         let message = Forwarded::keep(connections, forward, credit, Some(route));
         let entry = Entry::new(subject, route, hop, message);
-        let text = "the peer accepts no more messages";
+        let text = "no peer of the group accepts messages";
         let cause = Failure::new(FailureKind::ShuttingDown, text);
         self.strand(nodes, node, route.group, entry, &cause);
         Ok(())
@@ -114,9 +134,11 @@ impl Calls {
         groups.filter_map(move |(group, stranded)| (stranded.node == node).then_some(*group))
     }
 
-    pub(super) fn stranded_bytes(&self, from: ConnectionKey) -> usize {
+    /// Returns the bytes of the requests and messages from `from` that have yet to be forwarded.
+    pub(crate) fn forwarded_bytes(&self, from: ConnectionKey) -> usize {
         let entries = self.stranded.values().flat_map(|group| &group.entries);
-        entries.map(|entry| entry.message.bytes_from(from)).sum()
+        let stranded = entries.map(|entry| entry.message.bytes_from(from));
+        self.queued_bytes_from(from) + stranded.sum::<usize>()
     }
 
     /// Forwards each stranded message of a group to the peer that `choose` returns for its key. A

@@ -166,7 +166,8 @@ impl<O: Os> Turn<O> {
             }
         };
         let connections = self.connections.iter().filter(|conn| conn.node == slot);
-        match drain.is_held {
+        // A stranded message needs a new connection, which only a node that serves may dial.
+        match drain.is_held || self.calls.stranded_groups(slot).next().is_some() {
             true => busy,
             false => connections.map(stage_of).fold(Stage::Confirming, Ord::min),
         }
@@ -263,7 +264,6 @@ impl<O: Os> Turn<O> {
         let is_of_node = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == slot);
         self.awaited(slot).all(is_settled)
             && !self.calls.peers_with_queued_messages().any(is_of_node)
-            && self.calls.stranded_groups(slot).next().is_none()
     }
 
     /// Returns the connections that a node at `Stage::Confirming` waits for.

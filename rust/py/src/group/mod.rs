@@ -6,6 +6,7 @@
 //! ejected replica, a failed attempt and a mock clock.
 
 pub(crate) mod choice;
+pub(crate) mod chosen;
 pub(crate) mod router;
 mod slots;
 pub(crate) mod tally;

@@ -102,6 +102,23 @@ impl Router {
         Ok(self.choose(py, Some(key_hash))?.map(|(_, peer)| peer))
     }
 
+    /// Whether that many different nodes are connected, under whatever addresses.
+    pub(super) fn has_nodes(&self, py: Python<'_>, count: usize) -> PyResult<bool> {
+        let mut instances = Vec::new();
+        for (_, replica) in self.replicas.bind(py) {
+            if instances.len() >= count {
+                break;
+            }
+            if let Some(peer) = connection(replica.cast()?)? {
+                let instance = peer.get().instance();
+                if instance.is_none() || !instances.contains(&instance) {
+                    instances.push(instance);
+                }
+            }
+        }
+        Ok(instances.len() >= count)
+    }
+
     /// Remove and return the tally, position and outcome of each deferred request.
     fn take_deferred(&self) -> Vec<Deferred> {
         self.deferred.with(take)

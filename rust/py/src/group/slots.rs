@@ -71,6 +71,21 @@ impl Slots {
         self.slots.len() - 1
     }
 
+    /// Makes a replica's slot, which must have ended without a reply, pending again, or adds one.
+    /// Returns its position, and the slot that it replaces.
+    pub(super) fn reopen(&mut self, replica: Py<CallCounts>) -> (usize, Option<Slot>) {
+        let Some(position) = self.slots.iter().position(|slot| slot.replica.is(&replica)) else {
+            return (self.add(replica, None), None);
+        };
+        let slot = Slot {
+            replica,
+            peer: None,
+            state: State::Pending,
+        };
+        self.ended -= 1;
+        (position, Some(replace(&mut self.slots[position], slot)))
+    }
+
     /// Makes a slot the one whose result counts for its peer's node. Returns `false` if another
     /// slot, for another address of that node, already is. A peer without an instance number counts
     /// as a node of its own.

@@ -221,6 +221,16 @@ impl Tally {
         Ok(is_first)
     }
 
+    /// Let a broadcast call a replica that it has not reached, and return its position.
+    fn reopen(&self, replica: Py<CallCounts>) -> usize {
+        let (was_complete, (position, _former)) =
+            (self.slots).with(|slots| (slots.is_complete(), slots.reopen(replica)));
+        if was_complete {
+            self.router.get().begin_broadcast();
+        }
+        position
+    }
+
     /// Set the result of a position of a broadcast, unless it has ended.
     fn put(&self, position: usize, result: Bound<'_, PyAny>) -> PyResult<()> {
         let py = result.py();
@@ -342,7 +352,7 @@ impl Tally {
     /// Gives each replica a slot, and returns the encoded metadata; `None` if the call cannot begin.
     fn begin_broadcast(&self, py: Python<'_>) -> PyResult<Option<Vec<u8>>> {
         let (router, encoded) = (self.router.get(), self.prepare(py)?);
-        if !router.is_ready(py)? {
+        if !router.is_ready(py)? || !router.has_nodes(py, self.quorum.unwrap_or(0))? {
             return Ok(None);
         }
         for (_, replica) in router.replicas.bind(py) {

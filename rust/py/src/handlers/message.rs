@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
-use ztransport_engine::{self as engine, ConnectionKey, Forward, NodeKey, Refusal};
+use ztransport_engine::{ConnectionKey, Forward, NodeKey, Refusal};
 use ztransport_proto::event::{Body, Metadata};
 use ztransport_proto::metadata;
 use ztransport_proto::time::Time;
@@ -14,6 +14,7 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors;
 use crate::faults::{self, Fault};
+use crate::group::chosen::Choice;
 use crate::handlers::reply::{Deferred, Reply, already_answered, fault, reply};
 use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
@@ -215,26 +216,14 @@ impl Message {
     ///
     ///     node.handle("orders.get", lambda message: message.forward(peer))
     #[pyo3(signature = (peer, subject = None))]
-    fn forward(
-        &self,
-        py: Python<'_>,
-        peer: &Bound<'_, PeerHandle>,
-        subject: Option<&str>,
-    ) -> PyResult<()> {
-        self.forward_stamped(py, peer, subject, None)
-    }
-
-    /// Forwards the message to a peer that a group has chosen. `route` holds the group and the key
-    /// (see `PeerHandle::route`). The peer's own copy may be stale, because other threads may have
-    /// chosen the same peer for other keys.
-    fn _forward_routed(
-        &self,
-        peer: &Bound<'_, PeerHandle>,
-        subject: Option<&str>,
-        route: u64,
-    ) -> PyResult<()> {
-        peer.get().route.store(route, Ordering::Relaxed);
-        self.forward(peer.py(), peer, subject)
+    fn forward(&self, peer: &Bound<'_, PyAny>, subject: Option<&str>) -> PyResult<()> {
+        match peer.cast::<PeerHandle>() {
+            Ok(peer) => self.forward_stamped(peer.py(), peer, subject, None),
+            Err(error) => match peer.cast::<Choice>() {
+                Ok(choice) => self.forward_by_key(peer.py(), choice.get(), subject),
+                Err(_) => Err(error.into()),
+            },
+        }
     }
 
     /// Forwards the message. If the peer stays unreachable, a request fails as retry-safe before
@@ -401,16 +390,20 @@ impl Message {
         self.state.swap(CLAIMED, Ordering::Relaxed) != CLAIMED
     }
 
-    fn check_same_engine(&self, py: Python<'_>, peer: &Bound<'_, PeerHandle>) -> PyResult<()> {
-        if self.peer_handle.get().engine.is(&peer.get().engine) {
-            return Ok(());
+    /// Checks the engine and the subject of a forward, and returns the subject at the next hop.
+    fn next_subject<'a>(
+        &'a self,
+        py: Python<'a>,
+        engine: &Py<Engine>,
+        subject: Option<&'a str>,
+    ) -> PyResult<&'a str> {
+        if !self.peer_handle.get().engine.is(engine) {
+            let text = "the two peers live in different loops";
+            return Err(errors::error(py, "NotSupported", text, None));
         }
-        Err(errors::error(
-            py,
-            "NotSupported",
-            "the two peers live in different loops",
-            None,
-        ))
+        let subject = subject.unwrap_or(self.subject.bind(py).to_str()?);
+        convert::check_subject(py, subject)?;
+        Ok(subject)
     }
 
     /// Returns the metadata to forward to a peer.
@@ -444,56 +437,81 @@ impl Message {
         subject: Option<&str>,
         stamp: Option<Stamp<'_>>,
     ) -> PyResult<()> {
-        self.check_same_engine(py, peer)?;
-        let subject = subject.unwrap_or(self.subject.bind(py).to_str()?);
-        convert::check_subject(py, subject)?;
-        let body = convert::body_of_bytes(self.payload.bind(py));
-        self.claim(py)?;
-        let block = self.metadata_for(peer.get(), stamp);
-        let result = self.relay(py, peer.get(), subject, body, &block);
-        if result.is_err() {
-            self.state.store(REFUSED, Ordering::Relaxed);
-        }
-        result
+        let subject = self.next_subject(py, &peer.get().engine, subject)?;
+        let sent = self.relay(py, Some(peer.get()), subject, stamp, None)?;
+        sent.map_err(|refusal| peer.get().refused_call(py, &refusal, "forward", subject))
     }
 
+    /// Forwards the message to the peer of a key, or has it wait for one: a one-way message in the
+    /// engine, which keeps the order, and a request in a task of the group.
+    fn forward_by_key(
+        &self,
+        py: Python<'_>,
+        choice: &Choice,
+        subject: Option<&str>,
+    ) -> PyResult<()> {
+        let subject = self.next_subject(py, &choice.engine, subject)?;
+        let peer = choice.peer.as_ref().map(Py::get);
+        let sent = match self.is_one_way() || peer.is_some_and(PeerHandle::accepts_calls) {
+            true => self.relay(py, peer, subject, None, Some(choice))?,
+            false => Err(Refusal::NoPeer),
+        };
+        match (sent, peer) {
+            (Ok(()), _) => Ok(()),
+            (Err(Refusal::NoPeer | Refusal::Draining), _) if !self.is_one_way() => {
+                let arguments = (self.hand_over(py)?, subject, choice.route.key);
+                (choice.rerouter.call_method1(py, "forward_later", arguments)).map(drop)
+            }
+            (Err(refusal), Some(peer)) => Err(peer.refused_call(py, &refusal, "forward", subject)),
+            (Err(_), None) => Err(errors::closed(py, "group")),
+        }
+    }
+
+    /// Claims the message, and passes it to the engine. `to` is `None` if a group has no peer.
     fn relay(
         &self,
         py: Python<'_>,
-        to: &PeerHandle,
+        to: Option<&PeerHandle>,
         subject: &str,
-        body: Body<'_>,
-        block: &[u8],
-    ) -> PyResult<()> {
-        let from = self.envelope.from;
-        let forward = Forward {
-            from,
-            to: to.peer(),
-            subject,
-            body,
-            metadata: block,
+        stamp: Option<Stamp<'_>>,
+        choice: Option<&Choice>,
+    ) -> PyResult<Result<(), Refusal>> {
+        self.claim(py)?;
+        let block = match to {
+            Some(to) => self.metadata_for(to, stamp),
+            None => ztransport_grpc::joined(self.metadata_block()),
         };
-        let result = self.engine().with(py, |core| match self.envelope.request {
-            None => self.relay_one_way(core, to, forward),
+        let forward = Forward {
+            from: self.envelope.from,
+            to: to.map(PeerHandle::peer).unwrap_or_default(),
+            subject,
+            body: convert::body_of_bytes(self.payload.bind(py)),
+            metadata: &block,
+        };
+        let sent = self.engine().with(py, |core| match self.envelope.request {
+            None => self.relay_one_way(core, forward, choice),
             Some(id) => core.engine.forward(forward, id, self.envelope.deadline),
-        })?;
-        result.map_err(|refusal| to.refused_call(py, &refusal, "forward", subject))
+        });
+        if !matches!(sent, Ok(Ok(()))) {
+            self.state.store(REFUSED, Ordering::Relaxed);
+        }
+        sent
     }
 
     fn relay_one_way(
         &self,
         core: &mut Core,
-        to: &PeerHandle,
         forward: Forward<'_>,
+        choice: Option<&Choice>,
     ) -> Result<(), Refusal> {
         let (number, has_credit) = (self.envelope.number, self.take_credit());
-        let is_open = |route: &engine::Route| {
-            core.node(to.node)
-                .is_some_and(|node| node.groups.contains_key(&route.group))
+        let is_open = |choice: &&Choice| {
+            core.node(choice.node)
+                .is_some_and(|node| node.groups.contains_key(&choice.route.group))
         };
-        let sent = match to.route().filter(is_open) {
-            Some(route) => {
-                (core.engine).forward_routed(to.node, forward, number, has_credit, route)
+        let sent = match choice.filter(is_open) {
+            Some(Choice { node, route, .. }) => {
+                (core.engine).forward_routed(*node, forward, number, has_credit, *route)
             }
             None if has_credit => core.engine.forward_send(forward, number),
             None => core.engine.forward_released(forward, number),

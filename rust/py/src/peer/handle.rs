@@ -3,12 +3,12 @@
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU8, AtomicUsize, Ordering};
 
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal, Route};
+use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal};
 use ztransport_proto::fault::Retry;
 use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
@@ -104,9 +104,6 @@ pub(crate) struct PeerHandle {
     /// The number of `Node.connect` calls that wait for this peer or have returned it, less the
     /// peer's `with` blocks that have exited. Only a thread that may use the engine changes it.
     pub(crate) users: AtomicIsize,
-    /// The group and key that last selected this peer: the group's number in the high 32 bits, and
-    /// the key's hash in the low ones. It is 0 if the peer was not chosen by a key.
-    pub(crate) route: AtomicU64,
 }
 
 impl Drop for PeerHandle {
@@ -160,7 +157,6 @@ impl PeerHandle {
             is_grpc_server: AtomicBool::new(false),
             opening_bytes_max: AtomicUsize::new(FRAGMENT_BYTES_MAX),
             users: AtomicIsize::new(0),
-            route: AtomicU64::new(0),
         }
     }
 
@@ -201,17 +197,6 @@ impl PeerHandle {
         let is_shared = self.is_up() && self.users.load(Ordering::Relaxed) > 0;
         self.users.fetch_add(is_shared.into(), Ordering::Relaxed);
         is_shared
-    }
-
-    /// Returns the group and key that last selected this peer. If the peer ends before a forwarded
-    /// message is sent, the group uses them to choose another peer.
-    #[inline]
-    pub(crate) fn route(&self) -> Option<Route> {
-        let route = self.route.load(Ordering::Relaxed);
-        (route != 0).then_some(Route {
-            group: (route >> 32) as u32,
-            key: route as u32,
-        })
     }
 
     pub(crate) fn was_up(&self) -> bool {
