@@ -11,6 +11,9 @@ from tests.support import tree
 
 PINNED = dict(re.findall(r"^(\S+)==(\S+)", tree.text_of("requirements/oldest.txt"), re.MULTILINE))
 
+CAPS = {"pyasn1": "<0.7"}
+"""The upper bounds, for which CONTRIBUTING.md gives the reasons."""
+
 
 def declared(file):
     """Return the third-party requirements of a package and its extras, except the test tools."""
@@ -23,7 +26,9 @@ def declared(file):
 @pytest.mark.parametrize("file", ["pyproject.toml", "bench/pyproject.toml"])
 def test_every_dependency_has_only_a_lower_bound_which_equals_its_version_in_oldest_txt(file):
     for requirement in declared(file):
-        (bound,) = requirement.specifier
+        (bound,) = (
+            each for each in requirement.specifier if str(each) != CAPS.get(requirement.name)
+        )
         pinned = Version(PINNED[requirement.name])
         assert (bound.operator, Version(bound.version)) == (">=", pinned), requirement.name
 
