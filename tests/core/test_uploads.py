@@ -1,4 +1,7 @@
-"""A block that ends with sending ends normally only if its messages are acknowledged."""
+"""A block that ends with sending ends normally only if its messages are acknowledged.
+
+`test_upload_handlers.py` has the wait for the handler that follows.
+"""
 
 import asyncio
 import queue

@@ -1,4 +1,4 @@
-"""Waits for acknowledgements at the end of an upload's ``with`` block.
+"""Waits for the acknowledgements and the handler at the end of an upload's ``with`` block.
 
 An *upload* is a stream that the program has opened and has only sent on. Nothing else would tell
 the program that its messages were lost.
@@ -31,12 +31,24 @@ _STALLED: Final = (
 
 
 async def confirm(stream: StreamCore, informed_tasks: Container[object]) -> None:
-    """Wait until an upload is fully acknowledged. Raises if it stalls, or `finish` is missing."""
+    """Wait until an upload is acknowledged and its handler has ended, and raise its failure.
+
+    It also raises if the acknowledgements stall, or `finish` is missing. A handler that has
+    acknowledged everything may work on for good, so the wait for its end times out silently.
+    """
     if not stream._is_finished:
         stream._check_open()
         raise Error(_UNFINISHED.format(*_unacknowledged(stream)), "unknown")
     if base.running().current_task() in informed_tasks or _has_seen_outcome(stream):
         return
+    await _wait_acknowledged(stream)
+    if (waiter := stream._settled()) is not None:
+        await base.running().wait_bounded(waiter, STALL_SECONDS, shield=False)
+    if stream._awaits_handler and stream._is_broken_off:
+        stream._check_open()
+
+
+async def _wait_acknowledged(stream: StreamCore) -> None:
     driver, watch = base.running(), progress.Watch(stream, STALL_SECONDS)
     while (count := stream.acknowledged_count) < stream.sent_count:
         waiter = stream._acknowledged(count + 1)
@@ -53,11 +65,13 @@ def _has_seen_outcome(stream: StreamCore) -> bool:
     The block's own task knows what it has read. Another task may only be showing progress, so its
     reads count only if it has ended with the reply to a single message, as in `asyncio.wait_for`.
     """
-    driver, checker = base.running(), stream._checking_task
-    if checker is not None and checker is driver.current_task():
+    driver, reader, waiter = base.running(), stream._reading_task, stream._waiting_task
+    task = driver.current_task()
+    has_given_up = task is waiter and stream.acknowledged_count < stream.sent_count
+    if task is not None and (task is reader or has_given_up):
         return True
     is_query = stream.sent_count == 1 and stream._has_read_reply
-    return is_query and (checker is None or driver.has_ended(checker))
+    return is_query and (reader is None or driver.has_ended(reader))
 
 
 def _unacknowledged(stream: StreamCore) -> tuple[str, int, int]:

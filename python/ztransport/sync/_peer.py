@@ -214,7 +214,8 @@ class Stream(StreamMethods):
     exit acknowledges a message.
 
     A block that ends with sending raises unless its messages are acknowledged. After `finish`, it
-    waits for that, for up to 5 seconds without progress.
+    waits for that, for up to 5 seconds without progress. It then waits up to 5 seconds for the
+    handler to end, and raises the handler's error.
 
     Without a block, the stream opens when it is first used, and stays open until `close`. One that
     nothing refers to any more is closed, and acknowledges nothing more.

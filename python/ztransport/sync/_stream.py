@@ -35,7 +35,7 @@ Pairs = Iterable[tuple[str, bytes]]
 Item = TypeVar("Item")
 
 _UPLOAD_WAIT_SECONDS: Final = 0.05
-"""How long the thread that ends an upload's block waits for the acknowledgements itself. The
+"""How long the thread that ends an upload's block waits for its outcome itself. The
 background loop then takes over, because it can detect a stall.
 """
 
@@ -90,6 +90,7 @@ class StreamMethods(Closable[awaited.Stream]):
         "_reads_in_loop",
         "_source",
         "_thread",
+        "_waiter",
     )
 
     def __init__(self, inner: awaited.Stream, loop: BackgroundLoop) -> None:
@@ -98,9 +99,10 @@ class StreamMethods(Closable[awaited.Stream]):
         # the stream.
         self._outer_error = sys.exception()
         self._thread = threading.get_ident()
-        # This is the thread or greenlet that last began to read, or to wait for all
-        # acknowledgements. If it also ends the block, it may know the upload's outcome already.
+        # These are the threads or greenlets that last began to read, and to wait for all
+        # acknowledgements. If one also ends the block, it may know the upload's outcome already.
         self._reader: int | None = None
+        self._waiter: int | None = None
         self._messages: Reading[bytes] | None = None
         self._engine = inner.peer._engine
         self._source = Source(inner, self._engine, loop, is_shared=False)
@@ -148,14 +150,14 @@ class StreamMethods(Closable[awaited.Stream]):
     def _exit(self, error: BaseException | None) -> None:
         inner = self._inner
         self._outer_error = None  # Its traceback may refer to the stream.
-        if self._reader == threading.get_ident():
-            inner._exempt_if_checked()
+        if (thread := threading.get_ident()) in (self._reader, self._waiter):
+            inner._exempt_if_checked(thread == self._reader, thread == self._waiter)
         if error is not None or not self._confirm_directly() or not self._close_directly():
             kind = None if error is None else type(error)
             self._loop.do_close(inner.__aexit__, kind, error, None)
 
     def _confirm_directly(self) -> bool:
-        """Wait briefly for a finished upload, and return whether all messages are confirmed.
+        """Wait briefly for a finished upload, and return whether it has succeeded.
 
         Otherwise `uploads.confirm` decides in the loop whether to wait on or to raise.
         """
@@ -588,7 +590,7 @@ class StreamMethods(Closable[awaited.Stream]):
         inner = self._opened
         while not 0 <= count <= inner.acknowledged_count:
             if count >= inner.sent_count:
-                self._reader = threading.get_ident()
+                self._waiter = threading.get_ident()
             seconds = time_left()
             if self._engine.wait_within(seconds, inner._acknowledged, count) is NotImplemented:
                 self._loop.run(inner.acknowledged, count)
@@ -611,7 +613,7 @@ class StreamMethods(Closable[awaited.Stream]):
         """Close the stream as the end of its block does, also during exception handling.
 
         An exception that was already being handled when the stream was opened does not count.
-        It neither waits nor raises: to confirm an upload, call `finish` and `acknowledged` first.
+        It neither waits nor raises: to confirm an upload, call `finish` and read to the end first.
         A finished stream keeps its slot until the handler ends or sends more, so `reset` a
         long-lived stream.
         """

@@ -18,7 +18,7 @@ use crate::handlers::message::report_failure;
 use crate::handlers::workers::{JobKey, StreamJob};
 use crate::runtime::Key;
 use crate::runtime::core::{Engine, Waiter};
-use crate::stream::state::{State, StreamCore, StreamError};
+use crate::stream::state::{Check, State, StreamCore, StreamError};
 use crate::stream::table;
 
 impl StreamCore {
@@ -146,17 +146,17 @@ impl StreamCore {
         let mut is_first_check = false;
         let (taken, error, progress) = self.state.with(|state| {
             state.ledger.finish();
-            is_first_check = state.note_check();
+            is_first_check = state.note_check(Check::Read);
             let taken = take(state);
             let error = taken.is_none().then(|| state.read_error()).flatten();
             state.upload.has_read_result = taken.is_some() || error.is_some();
             if error.is_some() && state.failure.is_some() && !state.is_served {
-                (is_first_check, state.upload.is_checked_since_finish) = (true, true);
+                (is_first_check, state.upload.reader.has_checked) = (true, true);
             }
             (taken, error, state.key.zip(state.ledger.progress()))
         });
         if is_first_check {
-            self.note_checking_task(py);
+            self.note_checking_task(py, Check::Read);
         }
         self.report(py, progress)?;
         error.map_or(Ok(taken), |error| Err(self.raised(py, &error)))

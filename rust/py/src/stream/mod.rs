@@ -20,7 +20,7 @@ use pyo3::types::{
 };
 use ztransport_engine::Refusal;
 use ztransport_proto::external::CallOption;
-use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::fault::Retry;
 use ztransport_proto::time::Time;
 
 use crate::convert;
@@ -36,7 +36,7 @@ use crate::runtime::guarded::Guarded;
 use crate::runtime::notifier::Notifier;
 use crate::runtime::senders::Flow;
 use crate::stream::leave::Exit;
-use crate::stream::state::{Outbound, ReadableReport, State, StreamCore, StreamError};
+use crate::stream::state::{Check, Outbound, ReadableReport, State, StreamCore, StreamError};
 use crate::stream::table::StreamRef;
 
 /// The most messages that are sent for one locking of the engine.
@@ -318,12 +318,23 @@ impl StreamCore {
         self.state.lock().is_unconfirmed_upload()
     }
 
-    /// The first task that has read, or waited for all acknowledgements, since `finish`. It knows
-    /// the upload's outcome. `None` if there is no such task, or it has been collected.
+    /// Whether this is a finished upload whose handler has not ended normally.
     #[getter]
-    fn _checking_task<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
-        let state = self.state.lock();
-        state.upload.checking_task.as_ref()?.bind(py).upgrade()
+    fn _awaits_handler(&self) -> bool {
+        self.state.lock().awaits_handler()
+    }
+
+    /// The first task that has read since `finish`, or the one that has read the stream's failure.
+    /// `None` if there is no such task, or it has been collected.
+    #[getter]
+    fn _reading_task<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        self.checking_task(py, Check::Read)
+    }
+
+    /// Like `_reading_task`, for the first task that has waited for all acknowledgements.
+    #[getter]
+    fn _waiting_task<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        self.checking_task(py, Check::Wait)
     }
 
     /// Whether the last read came after the last send, and has ended with a result.
@@ -333,11 +344,13 @@ impl StreamCore {
         state.upload.has_read_result && state.upload.checked_count == state.sent
     }
 
-    /// Lets the stream's block end without waiting for acknowledgements, if the program has read or
-    /// waited for them since `finish`. Any thread may call this.
-    fn _exempt_if_checked(&self) {
+    /// Lets the stream's block end without a wait if, since `finish`, its thread has read, or has
+    /// given up a wait for the acknowledgements. The arguments say whether that thread was the last
+    /// to read, and to wait. Any thread may call this.
+    fn _exempt_if_checked(&self, is_reader: bool, is_waiter: bool) {
         let mut state = self.state.lock();
-        if state.upload.is_checked_since_finish {
+        let has_given_up = state.upload.waiter.has_checked && state.acknowledged < state.sent;
+        if (is_reader && state.upload.reader.has_checked) || (is_waiter && has_given_up) {
             state.upload.exempt_count = state.sent;
         }
     }
@@ -637,11 +650,11 @@ impl StreamCore {
     /// it already has.
     fn _acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<Option<Py<Waiter>>> {
         let (is_first_check, is_reached) = self.state.with(|state| {
-            let is_first_check = count >= state.sent && state.note_check();
+            let is_first_check = count >= state.sent && state.note_check(Check::Wait);
             (is_first_check, state.acknowledged >= count)
         });
         if is_first_check {
-            self.note_checking_task(py);
+            self.note_checking_task(py, Check::Wait);
         }
         if is_reached {
             return Ok(None);
@@ -657,15 +670,21 @@ impl StreamCore {
         }
     }
 
-    /// Returns a waiter that completes when the peer has acknowledged all messages, or at any end of
-    /// the stream; `None` if no acknowledgement is expected. Unlike `_acknowledged`, it raises no
-    /// failure, and does not count as a check of an upload's outcome.
+    /// Returns a waiter that completes when an upload's handler has ended, or else when the peer has
+    /// acknowledged all messages, and at any end of the stream; `None` if neither is expected.
+    /// Unlike `_acknowledged`, it raises no failure, and does not count as a check of the outcome.
     fn _settled(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         let is_pending = self.state.with(|state| {
-            state.acknowledged < state.sent && state.failure.is_none() && !state.peer_left
+            let is_open = state.acknowledged < state.sent || state.awaits_handler();
+            is_open && state.failure.is_none() && !state.peer_left
         });
         let enlist = |state: &mut State, token| {
-            state.acknowledgements.insert((state.sent, token));
+            // No acknowledgement reaches the highest count, so only an end wakes its waiter.
+            let count = match state.awaits_handler() {
+                true => u64::MAX,
+                false => state.sent,
+            };
+            state.acknowledgements.insert((count, token));
         };
         is_pending.then(|| self.park(py, enlist)).transpose()
     }
@@ -765,12 +784,7 @@ impl StreamCore {
     /// It is false if the peer has left the stream through an exception or a cancellation.
     #[getter]
     fn is_closed_by_peer(&self) -> bool {
-        let state = self.state.lock();
-        state.ended
-            || matches!(
-                state.failure.as_ref().or(state.reset.as_ref()),
-                Some(StreamError::Reset(FaultCode::Cancelled, ..))
-            )
+        self.state.lock().is_closed_by_peer()
     }
 
     fn __repr__(&self, py: Python<'_>) -> String {

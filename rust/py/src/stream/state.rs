@@ -83,16 +83,40 @@ pub(crate) struct Upload {
     /// The number of messages that had been sent when the application last *checked* their outcome,
     /// by reading or by waiting for all acknowledgements.
     pub(crate) checked_count: u64,
-    /// Whether the application has read, or waited for all acknowledgements, since this side
-    /// finished, or has read the stream's failure.
-    pub(crate) is_checked_since_finish: bool,
-    /// The task that has set `is_checked_since_finish`; `None` if no task has, as when an
-    /// application thread reads.
-    pub(crate) checking_task: Option<Py<PyWeakrefReference>>,
+    /// Who has read since this side finished, or has read the stream's failure.
+    pub(crate) reader: Checker,
+    /// Who has waited for all acknowledgements since this side finished.
+    pub(crate) waiter: Checker,
     /// Whether the last read has ended with a message, the stream's end or its failure.
     pub(crate) has_read_result: bool,
-    /// The number of sent messages for whose acknowledgement the end of the block does not wait.
+    /// The number of sent messages for whose outcome the end of the block does not wait.
     pub(crate) exempt_count: u64,
+}
+
+impl Upload {
+    #[inline]
+    pub(crate) const fn checker(&mut self, check: Check) -> &mut Checker {
+        match check {
+            Check::Read => &mut self.reader,
+            Check::Wait => &mut self.waiter,
+        }
+    }
+}
+
+/// A way in which the application checks an upload's outcome. Only a read shows the handler's end.
+#[derive(Clone, Copy)]
+pub(crate) enum Check {
+    Read,
+    /// A wait for all acknowledgements.
+    Wait,
+}
+
+/// The first check of one kind.
+#[derive(Default)]
+pub(crate) struct Checker {
+    pub(crate) has_checked: bool,
+    /// `None` if no task has checked, as when an application thread has.
+    pub(crate) task: Option<Py<PyWeakrefReference>>,
 }
 
 /// How one task that reads many streams learns that this one is readable.
@@ -237,6 +261,15 @@ impl State {
     /// Whether a read would find a message, the end or an error.
     pub(crate) fn is_readable(&self) -> bool {
         !self.chunks.is_empty() || self.ended || self.left || self.failure.is_some()
+    }
+
+    /// Whether the peer has finished its side or closed the stream, and was not lost or failed.
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        self.ended
+            || matches!(
+                self.failure.as_ref().or(self.reset.as_ref()),
+                Some(StreamError::Reset(FaultCode::Cancelled, ..))
+            )
     }
 
     /// Whether the stream is a gRPC call that its server has refused, and that waits for its retry.
