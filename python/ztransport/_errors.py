@@ -7,7 +7,9 @@ exception has the same meaning, the class also derives from it, so ``except Time
 
 import re
 import sys
-from typing import ClassVar, Final, Literal, Self
+from collections.abc import Callable
+from types import CodeType
+from typing import ClassVar, Final, Literal, Self, TypeVar
 
 RetryClass = Literal["not_started", "unknown", "failed"]
 
@@ -35,6 +37,21 @@ _KEY_MATERIAL: Final = re.compile(
 )
 
 
+_Function = TypeVar("_Function", bound=Callable[..., object])
+
+_handler_callers: Final[set[CodeType]] = set()
+
+
+def calls_handlers(function: _Function) -> _Function:
+    """Mark a function that calls or resumes a program's handlers.
+
+    A compiled handler has no Python frame, so its errors seem to be created by this function. The
+    function must therefore create none itself that a handler's caller may not see.
+    """
+    _handler_callers.add(function.__code__)
+    return function
+
+
 def _is_created_by_application() -> bool:
     """Whether the code that is calling an error's constructor is outside the library.
 
@@ -44,7 +61,10 @@ def _is_created_by_application() -> bool:
     frame = sys._getframe().f_back
     while frame is not None and frame.f_globals is globals():
         frame = frame.f_back
-    return frame is not None and str(frame.f_globals.get("__name__")).split(".")[0] != __package__
+    if frame is None:  # Only a compiled program's own thread has no frame at all.
+        return True
+    is_library = str(frame.f_globals.get("__name__")).split(".")[0] == __package__
+    return not is_library or frame.f_code in _handler_callers
 
 
 def redacted(text: str) -> str:

@@ -11,7 +11,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from ztransport._buffers import is_buffer
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError
+from ztransport._errors import ConfigurationError, calls_handlers
 from ztransport._types import Buffer, Payload
 from ztransport._ztransport import Message
 
@@ -37,6 +37,7 @@ def wrap_stream_handler(handler: StreamHandler, node: Any) -> Callable[[Stream],
     _check_callable(handler)
     server = weakref.ref(node)
 
+    @calls_handlers
     async def serve(stream: Stream) -> None:
         stream._outer_error = sys.exception()
         stream._server = server
@@ -57,6 +58,7 @@ def prepare_handler(handler: AnyHandler) -> tuple[AnyHandler, bool]:
         return handler, _is_async(handler)
 
     # A synchronous decorator is part of the call, and must run in the same task as the handler.
+    @calls_handlers
     async def decorated(message: Message) -> Any:
         result = handler(message)
         return await result if inspect.isawaitable(result) else result

@@ -14,7 +14,7 @@ from ztransport._backends import base
 from ztransport._buffers import CONTAINERS, listed
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
-from ztransport._errors import Error
+from ztransport._errors import Error, calls_handlers
 from ztransport._public import public
 from ztransport._types import Metadata, Payload
 from ztransport._ztransport import PeerHandle
@@ -333,6 +333,7 @@ class Peer(PeerHandle):
                 return False
         return True
 
+    @calls_handlers
     async def aclose(self) -> None:
         """Close the connection gracefully, and wait until it is closed.
 

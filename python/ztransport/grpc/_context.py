@@ -12,7 +12,14 @@ import grpc
 
 from ztransport._backends.base import running
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError, Error, LimitExceeded, Rejected, error_reply
+from ztransport._errors import (
+    ConfigurationError,
+    Error,
+    LimitExceeded,
+    Rejected,
+    calls_handlers,
+    error_reply,
+)
 from ztransport._ztransport import sole_error
 from ztransport.grpc import _peer
 from ztransport.grpc._metadata import encoded, pairs, received
@@ -162,6 +169,7 @@ class BaseContext:
         """Return the seconds until the client's deadline, or `None` if it has none."""
         return None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
 
+    @calls_handlers
     def _parse(self, payload: bytes) -> Any:
         try:
             return self._method.deserialize(payload)
@@ -315,6 +323,7 @@ class Context(BaseContext):
             raise
         return self._parse(payload)
 
+    @calls_handlers
     async def write(self, message: Any) -> None:
         """Send a response, waiting for the client's flow-control credit."""
         self._check_active()

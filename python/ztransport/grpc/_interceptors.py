@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from ztransport._errors import ConfigurationError
+from ztransport._errors import ConfigurationError, calls_handlers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -23,6 +23,7 @@ def chain(interceptors: Iterable[Any], look_up: Find) -> Find:
     while rest and _is_sync(rest[-1]):
         look_up = functools.partial(rest.pop().intercept_service, look_up)
 
+    @calls_handlers
     async def last(details: Any) -> Any:
         return look_up(details)
 

@@ -7,7 +7,7 @@ import inspect
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
 
-from ztransport._errors import error_reply
+from ztransport._errors import calls_handlers, error_reply
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -65,6 +65,7 @@ def _encoded(response: bytes | str | None) -> bytes:
     return response.encode() if isinstance(response, str) else _unchanged(response)
 
 
+@calls_handlers
 def _bounded(limit: int, deserialize: Callable[[bytes], Any], payload: bytes) -> Any:
     if len(payload) > limit:
         text = f"a message of {len(payload)} bytes exceeds grpc.max_receive_message_length"

@@ -16,7 +16,7 @@ import sniffio
 
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError, Rejected, error_reply
+from ztransport._errors import ConfigurationError, Rejected, calls_handlers, error_reply
 from ztransport._ztransport import Message, sole_error
 from ztransport.config import COUNT_MAX, check_range
 from ztransport.grpc import _interceptors, _sync_call
@@ -131,11 +131,14 @@ class Services(_Base):
     def _route_others(self, node: Node) -> None:
         node.handle_stream_prefix("", functools.partial(self._serve, node, None))
 
+    @calls_handlers
     def _look_up(self, details: Any) -> Any:
         if (method := self._methods.get(details.method)) is not None:
             return method.handler
-        found = (generic.service(details) for generic in self._generic)
-        return next((handler for handler in found if handler is not None), None)
+        for generic in self._generic:
+            if (handler := generic.service(details)) is not None:
+                return handler
+        return None
 
     def _method_of(self, handler: Any, known: Method | None) -> Method:
         if handler is None:
@@ -144,6 +147,7 @@ class Services(_Base):
             return known
         return Method(handler, self._request_bytes_max)
 
+    @calls_handlers
     async def _find(self, known: Method | None, details: CallDetails) -> Method:
         try:
             handler = await self._intercept(details) if self._intercept else self._look_up(details)
@@ -153,6 +157,7 @@ class Services(_Base):
                 raise
             raise unexpected(error, self._shared) from None
 
+    @calls_handlers
     async def _serve(
         self, node: Node, method: Method | None, call: Message | Stream
     ) -> bytes | None:
@@ -273,6 +278,7 @@ def copy_variables() -> contextvars.Context:
     return variables
 
 
+@calls_handlers
 async def _run_async(context: Context, unstarted: Unstarted) -> Any:
     """Call a servicer of any kind, and return its only response if it has one."""
     method, requests = context._method, Requests(context)

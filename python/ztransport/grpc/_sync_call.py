@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, cast
 
 from ztransport._backends.threads import adopt
-from ztransport._errors import Error
+from ztransport._errors import Error, calls_handlers
 from ztransport.grpc._context import ServicerFailure
 from ztransport.grpc._sync_context import SyncRequests
 
@@ -40,6 +40,7 @@ def run(context: SyncContext, payload: bytes | None, unstarted: Unstarted, relea
     del status  # breaks the reference cycle through the error's traceback
 
 
+@calls_handlers
 def _call(context: SyncContext, payload: bytes | None) -> bytes | None:
     method = context._method
     request: Any

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import grpc
 
 from ztransport._core.stream import Stream
-from ztransport._errors import Error
+from ztransport._errors import Error, calls_handlers
 from ztransport.grpc._context import INTERNAL, UNPARSABLE, BaseContext, ServicerFailure
 from ztransport.grpc._outbox import End, Outbox
 
@@ -86,6 +86,7 @@ class SyncContext(BaseContext):
     def _in_order(self, function: Callable[[Any], object], argument: Any) -> None:
         self._outbox.put(functools.partial(function, argument))
 
+    @calls_handlers
     def _serialize(self, response: Any) -> bytes:
         payload = self._method.serialize(response)
         if self._encoding is not None or self._skips_compression or not self._has_sent_headers:

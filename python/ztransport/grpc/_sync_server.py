@@ -22,7 +22,7 @@ import grpc
 
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
-from ztransport._errors import ConfigurationError, Error, UsedAfterFork, error_reply
+from ztransport._errors import ConfigurationError, Error, UsedAfterFork, calls_handlers, error_reply
 from ztransport._security import TLSConfig
 from ztransport._ztransport import Message, Notifier
 from ztransport.config import check_seconds
@@ -165,6 +165,7 @@ class ThreadedServer(Server):
         notifier = Notifier(call.peer._engine)
         found: list[Any] = []
 
+        @calls_handlers
         def find() -> None:
             try:
                 is_wanted = call in self._unstarted

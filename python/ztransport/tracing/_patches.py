@@ -23,7 +23,7 @@ from ztransport._core.node import Node
 from ztransport._core.opening import Opening
 from ztransport._core.peer import InSpan, Peer
 from ztransport._core.stream import NO_PAYLOAD, Stream
-from ztransport._errors import Error
+from ztransport._errors import Error, calls_handlers
 from ztransport._group.group import Group
 from ztransport._public import public
 from ztransport._types import Metadata, Payload
@@ -324,6 +324,7 @@ def _handling(
     return traced
 
 
+@calls_handlers
 def _handle(
     tracer: Tracer, handler: Callable[[Any], Any], message: Message | Stream, *, is_by_prefix: bool
 ) -> Any:
@@ -349,6 +350,7 @@ def _handle(
     return result
 
 
+@calls_handlers
 async def _finish(callers: context.Context, served: HandlerSpan, result: Awaitable[Any]) -> Any:
     try:
         with Current(served.span, callers):
