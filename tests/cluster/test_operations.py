@@ -138,6 +138,50 @@ async def test_a_member_that_rotates_before_its_seed_is_up_joins_with_the_old_ke
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("transport", ["udp", "tcp"])
+@pytest.mark.parametrize("given", [0, 200])
+async def test_g_67_a_joiner_adopts_the_clusters_epoch_and_can_rotate(transport, given, caplog):
+    caplog.set_level(logging.INFO, "ztransport.members")
+    async with (
+        member("a", key_epoch=3, transport=transport) as a,
+        member("b", a, key_epoch=given, transport=transport) as b,
+    ):
+        await until(lambda: names(a) == names(b) == ["a", "b"])
+        for rotation in a.rotate_key(NEW), b.rotate_key(NEW):
+            await rotation
+        assert (metric(a, "key_epoch"), metric(b, "key_epoch")) == (4, 4)
+    assert "b has adopted the cluster's key_epoch, which is 3" in caplog.text
+
+
+@pytest.mark.slow
+async def test_g_67_a_rotation_that_began_before_the_join_finishes_under_the_clusters_epoch():
+    async with open_node("a") as node, member("b", seeds=[node.address]) as b:
+        rotation = b.rotate_key(NEW)
+        async with join(node, key_epoch=7) as a:
+            await until(lambda: rotation.laggards == ("a",) and len(a.members) == 2)
+            await a.rotate_key(NEW)
+            await rotation
+            assert (rotation.progress.epoch, metric(b, "key_rotations_total")) == (8, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transport", ["udp", "tcp"])
+@pytest.mark.parametrize("given", [0, 9])
+async def test_g_67_members_that_have_found_each_other_first_still_join(transport, given):
+    same = {"transport": transport}
+    async with (
+        open_node("a") as node,
+        member("c", key_epoch=given, **same) as c,
+        member("d", seeds=[c.node.address, node.address], key_epoch=given, **same) as d,
+    ):
+        await until(lambda: names(c) == names(d) == ["c", "d"])
+        async with join(node, key_epoch=1, **same) as a, member("b", a, **same) as b:
+            everyone = a, b, c, d
+            await until(lambda: all(len(each.members) == 4 for each in everyone))
+            assert {metric(each, "key_epoch") for each in everyone} == {max(1, given)}
+
+
+@pytest.mark.slow
 async def test_a_member_that_cannot_join_catches_up_on_several_rotations():
     newest = bytes([9]) * 32
     async with member("a", key=newest, key_epoch=2) as a, member("b", a) as b:

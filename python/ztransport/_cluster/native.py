@@ -12,6 +12,7 @@ from typing import Any, Final, Literal
 from ztransport._backends import resolver
 from ztransport._cluster import base
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS, Cluster, KeyRotation
+from ztransport._cluster.report import EPOCHS
 from ztransport._cluster.views import ClusterStatistics, Member, RotationProgress, without_zeros
 from ztransport._cluster.zeebe import open_zeebe_cluster
 from ztransport._core.node import Node
@@ -75,9 +76,9 @@ async def open_cluster(
     same number. ``seeds`` are up to 64 ``host:port`` addresses of members. One reachable seed is
     enough, and the node's own address may be among them. The first member needs none.
 
-    ``key`` is 32 random bytes that all members share, and ``key_epoch`` counts its rotations modulo
-    256. For plaintext gossip, pass ``sealing="none"`` instead. ``properties`` are at most 768 bytes
-    in total; strings are sent as UTF-8.
+    ``key`` is 32 random bytes that all members share. For plaintext gossip, pass ``sealing="none"``
+    instead. ``key_epoch`` counts the key's rotations modulo 256, and a member that joins adopts the
+    cluster's count. ``properties`` are at most 768 bytes in total; strings are sent as UTF-8.
 
     With ``transport="tcp"``, gossip uses the node's connections instead of UDP. Members of both
     kinds interoperate, so a cluster can switch one member at a time.
@@ -177,6 +178,8 @@ class NativeCluster(base.Cluster):
         super().__init__(node, Member(node.node_id, "", "alive", 0, 0, properties))
         # True once the engine has freed this membership, after which its statistics cannot be read.
         self._is_released = False
+        # How far the epochs have moved from `key_epoch`, because other members had other numbers.
+        self._epoch_shift = 0
         self._core = Membership(
             node, properties=dict(properties), changed=self._apply_changes, **settings
         )
@@ -232,7 +235,7 @@ class NativeCluster(base.Cluster):
         self._report_rotation()
         epoch, is_new = self._core.install_key(base.key_bytes(key))
         if is_new:
-            self._report.rotation_began(epoch)
+            self._report.rotation_began((epoch + self._epoch_shift) % EPOCHS)
         return _Rotation(self, epoch)
 
     def statistics(self) -> ClusterStatistics:
@@ -262,11 +265,20 @@ class NativeCluster(base.Cluster):
             self._end(None)
         super()._node_closed()
 
-    def _rotation(self) -> RotationProgress | None:
-        self._check_not_released()
+    def _reported_rotation(self) -> RotationProgress | None:
+        """Return the gossip thread's view of the rotation, and follow its renumbering of keys."""
         if (reported := self._core.rotation()) is None:
             return None
-        progress = RotationProgress(*reported)
+        shift, progress = reported[0], RotationProgress(*reported[1:])
+        if shift != self._epoch_shift:
+            change, self._epoch_shift = shift - self._epoch_shift, shift
+            self._report.epochs_shifted(change, progress.epoch)
+        return progress
+
+    def _rotation(self) -> RotationProgress | None:
+        self._check_not_released()
+        if (progress := self._reported_rotation()) is None:
+            return None
         if (epoch := self._report.pending_epoch) is None or epoch == progress.epoch:
             return progress
         # The gossip thread has not installed the key yet, and still reports the last rotation.
@@ -317,8 +329,8 @@ class NativeCluster(base.Cluster):
             self._end(None)
 
     def _report_rotation(self) -> None:
-        if reported := self._core.rotation():
-            progress, mismatched = RotationProgress(*reported), self._core.mismatched()
+        if progress := self._reported_rotation():
+            mismatched = self._core.mismatched()
             self._report.rotation_changed(progress, mismatched, has_joined=self._has_joined)
 
     def _reason(self, end: str) -> Error | None:
@@ -327,13 +339,12 @@ class NativeCluster(base.Cluster):
         if end == "failed":
             return Error("the gossip thread has failed: this node is no longer a member")
         if end == "key_retired":
-            reported = self._core.rotation()
-            assert reported is not None, "a key was refused"
-            rotation = RotationProgress(*reported)
+            rotation = self._reported_rotation()
+            assert rotation is not None, "a key was refused"
             return ConfigurationError(
                 f"the cluster has rotated its key, and retires the one of epoch {rotation.epoch} "
                 "that this member has: start with the new key and "
-                f"key_epoch={(rotation.epoch + 1) % 256}"
+                f"key_epoch={(rotation.epoch + 1) % EPOCHS}"
             )
         name = self.node.node_id
         text = f"another member keeps the name {name!r}: give every node a node_id of its own"
@@ -355,9 +366,9 @@ class NativeCluster(base.Cluster):
 class _Rotation(KeyRotation):
     """A key rotation of the native protocol."""
 
-    def __init__(self, cluster: NativeCluster, epoch: int) -> None:
+    def __init__(self, cluster: NativeCluster, unshifted_epoch: int) -> None:
         self._cluster = cluster
-        self._epoch = epoch
+        self._unshifted_epoch = unshifted_epoch
 
     @property
     def progress(self) -> RotationProgress:
@@ -376,4 +387,5 @@ class _Rotation(KeyRotation):
 
     def _is_finished(self) -> bool:
         progress = self.progress
-        return progress.epoch != self._epoch or not progress.is_running
+        epoch = (self._unshifted_epoch + self._cluster._epoch_shift) % EPOCHS
+        return progress.epoch != epoch or not progress.is_running

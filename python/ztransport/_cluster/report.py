@@ -49,6 +49,9 @@ MISMATCH: Final = (
     "%s: the key rotation to epoch %d is blocked, and the old key stays: the new key differs from "
     "that of %s; call rotate_key with the right key on each member that has a wrong one"
 )
+EPOCHS: Final = 256
+"""Epochs are counted modulo this."""
+
 FINISHED: Final = "%s: the key rotation to epoch %d has finished, and the old key is discarded"
 PROVISIONAL: Final = (
     "%s: the key rotation to epoch %d counts as finished, because no seed has admitted this "
@@ -92,6 +95,14 @@ class Report:
         else:
             self.events[event.kind] += 1
         self.log(level, text, event.member.name, event.member.address)
+
+    def epochs_shifted(self, shift: int, epoch: int) -> None:
+        """Report that the keys were renumbered by ``shift``, so that the newest has ``epoch``."""
+        if self.pending_epoch is not None:
+            self.pending_epoch = (self.pending_epoch + shift) % EPOCHS
+        if self._finished_epoch is not None:
+            self._finished_epoch = (self._finished_epoch + shift) % EPOCHS
+        self.log(logging.INFO, "%s has adopted the cluster's key_epoch, which is %d", epoch)
 
     def rotation_began(self, epoch: int) -> None:
         """Report that this member was given a key for ``epoch``, perhaps as a correction."""

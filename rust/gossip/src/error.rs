@@ -76,8 +76,8 @@ pub enum Drop {
     Length,
     /// The header has an unexpected magic byte, version, kind or flag.
     Header,
-    /// The datagram is sealed with a cluster key that is not installed here, or with an old key
-    /// that is about to be discarded and is accepted only from current members.
+    /// The datagram has an epoch that is not installed here, or is sealed with an old key that is
+    /// about to be discarded and is accepted only from current members.
     Epoch,
     /// The datagram carries the receiver's own id as its sender id, so it was reflected back.
     Reflected,

@@ -71,6 +71,9 @@ pub const SYNC_DATAGRAMS_PER_SECOND: u32 = 2_048;
 /// Rate limit, and burst size, for the messages that help a member rejoin after it was wrongly
 /// declared dead and then forgotten, as in a long partition (G-58).
 pub const TOMBSTONE_REPLIES_PER_SECOND: u32 = 100;
+/// Rate limit, and burst size, for the hellos with which a joiner responds to hellos that have a
+/// higher epoch (G-67).
+pub const EPOCH_REQUESTS_PER_SECOND: u32 = 10;
 /// Upper bound for every configured duration: 24 hours.
 pub const TIME_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
 

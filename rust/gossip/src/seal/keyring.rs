@@ -231,6 +231,30 @@ impl Keyring {
         self.entries.retain(|entry| entry.epoch == newest);
     }
 
+    /// Adds `shift` to the epoch of each key, modulo 256. The derived keys do not depend on it.
+    pub fn shift_epochs(&mut self, shift: u8) {
+        for entry in &mut self.entries {
+            entry.epoch = entry.epoch.wrapping_add(shift);
+            entry.own.epoch = entry.epoch;
+        }
+    }
+
+    /// Returns the epoch of the only installed key that may open `datagram`, whichever epoch its
+    /// header has.
+    #[must_use]
+    pub fn epoch_to_open(&self, header: &Header, receiver: u64, datagram: &[u8]) -> u8 {
+        let (oldest, newest) = (self.oldest(), self.newest());
+        if oldest == newest {
+            return newest;
+        }
+        // A failed attempt overwrites the datagram, so it gets a copy.
+        let (key, mut copy) = (self.sender_key(oldest, header.sid), datagram.to_vec());
+        match self.open(key.as_ref(), header, receiver, &mut copy) {
+            Some(_) => oldest,
+            None => newest,
+        }
+    }
+
     /// Switches the local member to a new id, and derives the keys for its own datagrams from that
     /// id. With new keys, the datagram counter may safely start at 1 again.
     pub fn set_sender_id(&mut self, sid: u64) {

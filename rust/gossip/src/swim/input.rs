@@ -83,13 +83,20 @@ impl Node {
         }
         let header = Header::decode(bytes).ok_or(Drop::Header)?;
         self.check_header(&header)?;
-        match header.kind {
+        let is_foreign = self.has_foreign_epoch(&header);
+        let handled = match header.kind {
             Kind::Sealed | Kind::Plain => self.open_datagram(arrival, &header, bytes),
             Kind::Hello | Kind::PlainHello => self.on_hello(arrival, &header, bytes),
             Kind::HelloReply | Kind::PlainHelloReply => {
                 self.on_hello_reply(arrival, &header, bytes)
             }
-        }
+        };
+        handled.map_err(|reason| if is_foreign { Drop::Epoch } else { reason })
+    }
+
+    /// Whether no installed key has the datagram's epoch. One may still open it (G-67).
+    fn has_foreign_epoch(&self, header: &Header) -> bool {
+        !header.kind.is_plain() && !self.keyring.holds(header.epoch)
     }
 
     /// Applies the checks that need only the header, before any cryptography.
@@ -97,11 +104,7 @@ impl Node {
         if header.kind.is_plain() == self.keyring.is_sealed() {
             return Err(Drop::Header);
         }
-        if !header.kind.is_plain() && !self.keyring.holds(header.epoch) {
-            return Err(Drop::Epoch);
-        }
-        let sealed = header.kind == Kind::Sealed;
-        if sealed && self.is_retiring(header.epoch) && !self.has_present(header.sid) {
+        if header.kind == Kind::Sealed && !self.opens_epoch(header) {
             return Err(Drop::Epoch);
         }
         if header.sid == self.sid {
@@ -111,6 +114,14 @@ impl Node {
             return Err(Drop::Departed);
         }
         Ok(())
+    }
+
+    /// Whether a datagram between members has an epoch for which it is worth opening.
+    fn opens_epoch(&self, header: &Header) -> bool {
+        match self.keyring.holds(header.epoch) {
+            true => !self.is_retiring(header.epoch) || self.has_present(header.sid),
+            false => !self.is_rotating() && self.yields_epoch(self.keyring.newest(), header.epoch),
+        }
     }
 
     fn open_datagram(
@@ -145,16 +156,20 @@ impl Node {
     /// the datagram, so it is not rate-limited: forgeries could exhaust a limit and lock out
     /// joining members.
     fn key_for(&self, header: &Header) -> Result<Option<SenderKey>, Drop> {
+        let epoch = match self.has_foreign_epoch(header) {
+            true => self.keyring.newest(),
+            false => header.epoch,
+        };
         if let Some(sender) = self.senders.get(&header.sid) {
             if !sender.window.is_new(header.counter) {
                 return Err(Drop::Replay);
             }
             let cached = sender.key.as_ref().map(SenderKey::epoch);
-            if cached == Some(header.epoch) {
+            if cached == Some(epoch) {
                 return Ok(None);
             }
         }
-        Ok(self.keyring.sender_key(header.epoch, header.sid))
+        Ok(self.keyring.sender_key(epoch, header.sid))
     }
 
     fn process_body(
@@ -172,6 +187,10 @@ impl Node {
         let is_new_sender = !self.senders.contains_key(&header.sid);
         if !header.kind.is_plain() {
             self.accept_counter(header, new_key);
+        }
+        if self.has_foreign_epoch(header) {
+            self.request_epoch(arrival, header, self.keyring.newest());
+            return Ok(());
         }
         let origin = Origin {
             now: arrival.now,

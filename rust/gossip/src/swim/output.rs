@@ -140,7 +140,10 @@ impl Node {
             Content::HelloReply(..) => Kind::HelloReply,
             _ => Kind::Sealed,
         };
-        let receiver = route.transmit.sid;
+        let receiver = match kind {
+            Kind::Hello => 0,
+            _ => route.transmit.sid,
+        };
         self.keyring
             .seal(kind, route.epoch, self.counter, receiver, out);
         debug_assert!(out.len() <= self.settings.datagram_bytes_max);

@@ -92,10 +92,7 @@ impl Node {
             self.keyring.retire();
         }
         self.keyring.install(epoch, key)?;
-        // Cached sender keys are found by epoch, and may be those of a replaced key.
-        for sender in self.senders.values_mut() {
-            sender.key = None;
-        }
+        self.forget_sender_keys();
         self.key_retirement = KeyRetirement::default();
         // Members that have only the new key were ignored until now, so run anti-entropy soon to
         // learn of them.
@@ -107,6 +104,13 @@ impl Node {
         });
         self.tick_rotation(now);
         Ok(())
+    }
+
+    /// Discards the cached sender keys, which are found by epoch, when an epoch gets another key.
+    pub(super) fn forget_sender_keys(&mut self) {
+        for sender in self.senders.values_mut() {
+            sender.key = None;
+        }
     }
 
     /// Whether this member holds an old cluster key alongside the newest.

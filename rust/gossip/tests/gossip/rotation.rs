@@ -482,3 +482,99 @@ fn g_65_a_rotation_passes_over_an_observer_which_then_leaves_and_reports_why() {
     let record = view.find(observer.sid()).and_then(|slot| view.get(slot));
     assert_eq!(record.map(|record| record.state), Some(State::Left));
 }
+
+/// A member that has the key `RIGHT`, under the given epoch.
+fn numbered(number: u8, epoch: u8) -> Node {
+    let (key, cipher) = (RIGHT, Cipher::default());
+    let identity = identity(number, Sealing::ClusterKey { epoch, key, cipher });
+    Node::new(Settings::default(), &identity, Time::ZERO).expect("a member")
+}
+
+fn assert_one_cluster(cluster: &TestCluster, epoch: u8) {
+    for node in &cluster.nodes {
+        let found = (node.view().present() as usize, node.rotation().epoch);
+        assert_eq!(found, (cluster.nodes.len(), epoch), "{node:?}");
+    }
+}
+
+#[test]
+fn g_67_a_joiner_adopts_the_epoch_of_its_seed() {
+    for given in [0, 2, 4, 255] {
+        let cluster = formed(vec![numbered(1, 3), numbered(2, 3), numbered(3, given)]);
+        assert_one_cluster(&cluster, 3);
+        assert_rotated(&cluster);
+    }
+}
+
+#[test]
+fn g_67_joiners_that_are_each_others_seeds_agree_on_the_higher_epoch() {
+    for seeds in [[2, 1], [2, 9], [9, 1]] {
+        let mut cluster = TestCluster::of(vec![numbered(1, 0), numbered(2, 5)]);
+        for (node, seed) in cluster.nodes.iter_mut().zip(seeds) {
+            node.join(cluster.now, &[address(seed)]).unwrap();
+        }
+        cluster.run(3_000);
+        assert_one_cluster(&cluster, 5);
+    }
+}
+
+#[test]
+fn g_67_parts_that_have_formed_merge_under_the_higher_epoch_and_can_rotate() {
+    for (first, second) in [(0, 1), (1, 0), (7, 200)] {
+        let mut cluster = formed((1..=5).map(|number| numbered(number, first)).collect());
+        for number in 6..=10 {
+            let mut node = numbered(number, second);
+            node.join(cluster.now, &[address(6)]).unwrap();
+            cluster.nodes.push(node);
+        }
+        cluster.run(3_000);
+        // Only one member has a seed in the other part.
+        cluster.nodes[9].reseed(&[address(1)]).unwrap();
+        cluster.run(40_000);
+        let epoch = first.max(second);
+        assert_one_cluster(&cluster, epoch);
+        for node in &mut cluster.nodes {
+            node.install_key(cluster.now, epoch + 1, &[4; 32]).unwrap();
+        }
+        cluster.run(15_000);
+        assert_one_cluster(&cluster, epoch + 1);
+        assert!(!cluster.nodes.iter().any(Node::is_rotating));
+    }
+}
+
+#[test]
+fn g_67_a_joiner_adopts_the_epoch_while_it_or_the_cluster_rotates() {
+    let mut cluster = formed(vec![numbered(1, 3), numbered(2, 3)]);
+    start_joining(&mut cluster, 3, key(1));
+    cluster.nodes[2]
+        .install_key(cluster.now, 1, &RIGHT)
+        .unwrap();
+    cluster.run(10_000);
+    assert_one_cluster(&cluster, 3);
+    assert_rotated(&cluster);
+
+    let mut cluster = TestCluster::joined(2);
+    install(&mut cluster, 1);
+    start_joining(&mut cluster, 3, key(2));
+    cluster.run(3_000);
+    assert_eq!(cluster.nodes[2].rotation().epoch, 1);
+    install(&mut cluster, 2);
+    cluster.run(10_000);
+    assert_one_cluster(&cluster, 1);
+}
+
+#[test]
+fn g_67_replayed_datagrams_change_neither_an_epoch_nor_a_view() {
+    let earlier = formed(vec![numbered(1, 9), numbered(2, 9), numbered(3, 9)]);
+    // These have the same ids as before, so that the recorded datagrams are authentic.
+    let mut cluster = formed(vec![numbered(1, 0), numbered(2, 0)]);
+    let mut joiner = numbered(4, 0);
+    joiner.join(cluster.now, &[address(8)]).unwrap();
+    for packet in earlier.recorded.iter().filter(|it| it.from == address(3)) {
+        cluster.deliver(packet);
+        let _ = deliver_to(&mut joiner, cluster.now, &packet.bytes);
+    }
+    cluster.run(3_000);
+    assert_one_cluster(&cluster, 0);
+    assert_eq!((joiner.view().present(), joiner.rotation().epoch), (1, 0));
+}

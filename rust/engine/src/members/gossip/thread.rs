@@ -306,11 +306,10 @@ impl GossipLoop {
         status.stream_output_dropped = streams_dropped;
         status.stream_input_dropped = input_dropped;
         // Computing the state of key rotation visits every member, so skip it unless a member has
-        // changed or a rotation is in progress.
-        let runs = status
-            .rotation
-            .as_ref()
-            .is_none_or(|rotation| rotation.in_progress);
+        // changed, a rotation is in progress, or the keys were renumbered.
+        let runs = status.rotation.as_ref().is_none_or(|rotation| {
+            rotation.in_progress || rotation.epoch_shift != node.epoch_shift()
+        });
         if !node.is_sealed() || !(changed || runs || node.is_rotating()) {
             return false;
         }

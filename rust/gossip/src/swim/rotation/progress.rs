@@ -13,6 +13,8 @@ const NAMES_MAX: usize = 32;
 pub struct Rotation {
     /// The number (epoch) of the newest installed cluster key.
     pub epoch: u8,
+    /// [`Node::epoch_shift`] at the time of this report.
+    pub epoch_shift: u8,
     /// The fingerprint of that key; `None` in plaintext.
     pub fingerprint: Option<u64>,
     /// Whether the rotation is in progress here: the old key is still installed. A joiner's
@@ -73,6 +75,7 @@ impl Node {
         let seems_finished = retirement.is_provisional && !retirement.has_resumed && !has_laggards;
         Rotation {
             epoch,
+            epoch_shift: self.epoch_shift,
             fingerprint: self.keyring.fingerprint(),
             in_progress: is_rotating && !seems_finished,
             is_correctable: is_rotating && may_be_wrong && retirement.retire_at.is_none(),
