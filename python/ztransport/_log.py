@@ -59,6 +59,11 @@ SLOW: Final = (
     " and move long work to a thread (to_thread)"
 )
 
+TURN_AWAITED: Final = (
+    "%s: one-way messages on %r wait because each sender's are handled in turn: if their order does"
+    " not matter, register the handler with ordered=False"
+)
+
 GOSSIP_SUBJECT: Final = "zt/gossip"
 """The subject of gossip over connections, as in rust/engine/src/members/gossip/mod.rs."""
 
@@ -136,6 +141,10 @@ class Log:
         """Log that a call has waited long for a thread of `ztransport.sync`."""
         parts = "%s: calls wait because all %d threads are busy: raise %s", node, count, setting
         self._handlers.write(logging.WARNING, parts, (node, setting))
+
+    def turn_awaited(self, node: str, subject: str) -> None:
+        """Log that a message of `ztransport.sync` has waited long, and only for its turn."""
+        self._handlers.write(logging.WARNING, (TURN_AWAITED, node, subject), (node, subject))
 
     def refused(self, node: str, error: Error) -> None:
         """Log an incoming connection that either side refused. The record has ``error``."""

@@ -259,6 +259,20 @@ async def threads_busy(seen):
     await trio.to_thread.run_sync(main)
 
 
+@section("Messages wait for their turn", SLOW)
+async def turns_awaited(seen):
+    def handle(_):
+        block_until(lambda: "in turn" in seen.caplog.text)
+
+    def main():
+        settings = {"cluster": "demo", "node_id": "shop", "tls": None}
+        with ztransport.sync.open_node(roles.LOOPBACK, **settings) as shop:
+            shop.handle("jobs", handle)
+            shop.connect(shop.address).send_many("jobs", [b""] * 2)
+
+    await trio.to_thread.run_sync(main)
+
+
 @section("A message is too large")
 async def too_large(seen):
     async with server() as shop, client() as web:

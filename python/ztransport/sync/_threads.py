@@ -7,14 +7,15 @@ import contextvars
 import functools
 import logging
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from weakref import WeakSet
 
 from ztransport._backends.threads import result_in, start_thread
-from ztransport._ztransport import CallQueue, Notifier
+from ztransport._ztransport import CallQueue, InThread, Notifier
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from ztransport._core.node import Node
     from ztransport._core.stream import Stream
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from ztransport.sync._concurrency import Concurrency, Queue
 
 LONG_WAIT_SECONDS: Final = 1.0
-"""A handler that waits longer for a thread is logged."""
+"""A handler that waits longer for a thread, or for its turn, is logged."""
 
 _logger = logging.getLogger("ztransport")
 
@@ -32,6 +33,19 @@ _Job: TypeAlias = "tuple[Callable[[], Any], asyncio.Future[Future[Any]]]"
 """A call for a thread, and the future that receives its outcome."""
 
 
+class _TurnLog:
+    """Logs once for each handler that its messages wait for their turn, which may be intended."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._logged: WeakSet[Callable[[Message], Any]] = WeakSet()
+
+    def note(self, handler: Callable[[Message], Any], subject: str) -> None:
+        if handler not in self._logged:
+            self._logged.add(handler)
+            self._node._log.turn_awaited(self._node.node_id, subject)
+
+
 class CallThreads:
     """At most ``count_max`` daemon threads that take calls straight from the engine.
 
@@ -39,17 +53,44 @@ class CallThreads:
     """
 
     def __init__(self, node: Node, count_max: int, on_long_wait: Callable[[], None]) -> None:
-        self._shortage = Notifier(node.engine)
-        self.queue = CallQueue(node, self._shortage)
+        self._shortage, self._contention = Notifier(node.engine), Notifier(node.engine)
+        self.queue = CallQueue(node, self._shortage, self._contention)
+        self.count_max = count_max
         self._context = contextvars.copy_context()
         self._spare = count_max
         self._on_long_wait = on_long_wait
-        self._task = asyncio.create_task(self._supervise())
+        self._tasks = [
+            asyncio.create_task(self._supervise()),
+            asyncio.create_task(self._watch_turns(_TurnLog(node))),
+        ]
+
+    def wrap(self, function: Callable[[Message], Any], *, is_ordered: bool) -> InThread:
+        """Return a handler for the node that has ``function`` called in a thread."""
+        return InThread(self.queue, function, is_ordered)
+
+    def end_turn(self, message: Message) -> None:
+        """Let the next message of this one's sender and subject start."""
+        self.queue.end_turn(message)
 
     def close(self) -> None:
         """Refuse the waiting calls, and end the threads once their calls have ended."""
-        self._task.cancel()
+        for task in self._tasks:
+            task.cancel()
         self.queue.close()
+
+    async def _watch_turns(self, log: _TurnLog) -> None:
+        """Log the messages that wait long for their turn although a thread is free."""
+        while True:
+            if not self.queue.turn_waits():
+                await self._contention.wait()
+            await asyncio.sleep(LONG_WAIT_SECONDS)
+            if self._spare or self.queue.idle_count:
+                self._log_long_waits(log)
+
+    def _log_long_waits(self, log: _TurnLog) -> None:
+        for handler, subject, waited in self.queue.turn_waits():
+            if waited >= LONG_WAIT_SECONDS:
+                log.note(handler, subject)
 
     async def _supervise(self) -> None:
         """Start a thread for each call that finds no idle one; at the limit, log long waits."""
@@ -124,7 +165,41 @@ class Threads:
         self._waiting: set[Message | Stream] = set()
         self._has_task: dict[asyncio.Future[Any], bool] = {}
         """For each running call, whether its task still waits for it."""
+        self.count_max = count_max
+        self._turn_ends: dict[Message, asyncio.Event] = {}
+        self._last_in_turn: dict[int, Message] = {}
+        """For each `Message._turn`, the message that has arrived last, until its handler ends."""
+        self._turn_log = _TurnLog(node)
         node._on_stop_handlers(self._refuse_waiting)
+
+    def wrap(self, function: Callable[[Any], Any], *, is_ordered: bool) -> Callable[[Any], Any]:
+        """Return a handler for the node that has ``function`` called in a thread."""
+        return functools.partial(self._run_in_turn if is_ordered else self.run, function)
+
+    def end_turn(self, message: Message) -> None:
+        """Let the next message of this one's sender and subject start."""
+        if (ended := self._turn_ends.get(message)) is not None:
+            ended.set()
+
+    async def _run_in_turn(self, function: Callable[[Message], Result], message: Message) -> Result:
+        """Like `run`, after the handler of the sender's previous one-way message on the subject."""
+        if (turn := message._turn) is None:
+            return await self.run(function, message)
+        previous_end = self._turn_ends.get(self._last_in_turn.get(turn, message))
+        self._last_in_turn[turn], self._turn_ends[message] = message, asyncio.Event()
+        try:
+            if previous_end is not None:
+                with self._waiting_call(message, self._note_long_turn, function, message.subject):
+                    await previous_end.wait()
+            return await self.run(function, message)
+        finally:
+            self._turn_ends.pop(message).set()
+            if self._last_in_turn.get(turn) is message:
+                del self._last_in_turn[turn]
+
+    def _note_long_turn(self, function: Callable[[Message], Any], subject: str) -> None:
+        if not self._free.locked():
+            self._turn_log.note(function, subject)
 
     async def run(self, function: Callable[[Any], Result], call: Message | Stream) -> Result:
         """Call a function in a thread, in a copy of the caller's context.
@@ -164,10 +239,17 @@ class Threads:
         if not self._free.locked():
             await self._free.acquire()
             return
-        timer = self._loop.call_later(LONG_WAIT_SECONDS, self._on_long_wait)
+        with self._waiting_call(call, self._on_long_wait):
+            await self._free.acquire()
+
+    @contextmanager
+    def _waiting_call(
+        self, call: Message | Stream, on_long_wait: Callable[..., None], *arguments: object
+    ) -> Iterator[None]:
+        timer = self._loop.call_later(LONG_WAIT_SECONDS, on_long_wait, *arguments)
         self._waiting.add(call)
         try:
-            await self._free.acquire()
+            yield
         finally:
             self._waiting.remove(call)
             timer.cancel()

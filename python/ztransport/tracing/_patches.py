@@ -316,8 +316,10 @@ def _handling(
     @functools.wraps(register)
     def traced(node: Node, subject: str, handler: Callable[[Any], Any], *is_async: bool) -> None:
         if isinstance(handler, InThread):
-            in_thread = functools.partial(handle, handler.function)
-            register(node, subject, InThread(handler.queue, in_thread), *is_async)
+            function = functools.partial(handle, handler.function)
+            register(
+                node, subject, InThread(handler.queue, function, handler.is_ordered), *is_async
+            )
             return
         register(node, subject, functools.partial(handle, handler), *is_async)
 

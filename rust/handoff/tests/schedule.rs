@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ztransport_handoff::schedule::{Arrival, FairQueue, HANDLER_SLICE_NANOS, Queued, Scheduler};
+use ztransport_handoff::schedule::{
+    Arrival, FairQueue, HANDLER_SLICE_NANOS, Queued, Scheduler, Turns,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Job {
@@ -290,4 +292,24 @@ fn new_peers_do_not_starve_a_burst() {
         queue.rotate();
     }
     assert!(served >= 50);
+}
+
+#[test]
+fn jobs_with_one_key_get_their_turns_in_order_and_delay_no_other_key() {
+    let mut turns = Turns::default();
+    let arrivals = [(7, 'a'), (7, 'b'), (8, 'c'), (7, 'd')];
+    let started = arrivals.map(|(key, job)| turns.arrive(key, job));
+    assert_eq!(started, [Some('a'), None, Some('c'), None]);
+    assert_eq!(
+        (turns.len(), Vec::from_iter(turns.oldest())),
+        (2, vec![&'b'])
+    );
+    let next = [8, 7, 7, 7].map(|key| turns.end(key));
+    assert_eq!(next, [None, Some('b'), Some('d'), None]);
+    assert!(turns.is_empty());
+    assert_eq!(
+        (turns.arrive(7, 'e'), turns.arrive(7, 'f')),
+        (Some('e'), None)
+    );
+    assert_eq!((turns.clear(), turns.end(7)), (vec!['f'], None));
 }

@@ -1,6 +1,7 @@
 //! The methods that a handler thread of `ztransport.sync` calls: wait for a call, and reply.
 
 use pyo3::prelude::*;
+use pyo3::types::PyString;
 
 use crate::blocking::ThreadAccess;
 use crate::gc::{self, Visit, Visited};
@@ -15,10 +16,16 @@ use crate::runtime::notifier::Notifier;
 #[pymethods]
 impl CallQueue {
     #[new]
-    fn new(py: Python<'_>, node: &NodeCore, shortage: Py<Notifier>) -> PyResult<Py<CallQueue>> {
+    fn new(
+        py: Python<'_>,
+        node: &NodeCore,
+        shortage: Py<Notifier>,
+        contention: Py<Notifier>,
+    ) -> PyResult<Py<CallQueue>> {
         let queue = CallQueue {
             engine: node.engine.clone_ref(py),
             shortage,
+            contention,
             state: Guarded::default(),
         };
         let queue = Py::new(py, queue)?;
@@ -71,6 +78,28 @@ impl CallQueue {
         })
     }
 
+    /// Let the next message of this one's sender and subject start, though its handler runs.
+    fn end_turn(&self, py: Python<'_>, message: &Message) -> PyResult<()> {
+        self.state.lock().end_turn(message);
+        self.resume(py)
+    }
+
+    /// Return the handler, subject and waited seconds of each message that is next in turn.
+    fn turn_waits(&self, py: Python<'_>) -> Vec<(Py<PyAny>, Py<PyString>, f64)> {
+        let describe = |call: &Call| {
+            let subject = call.message.get().subject.clone_ref(py);
+            let waited = call.since.elapsed().as_secs_f64();
+            (call.function.clone_ref(py), subject, waited)
+        };
+        self.state.lock().turns.oldest().map(describe).collect()
+    }
+
+    /// The number of threads that wait for a call.
+    #[getter]
+    fn idle_count(&self) -> usize {
+        self.state.lock().idle.len()
+    }
+
     /// Return how many calls need a thread, and the seconds that the oldest has waited.
     fn backlog(&self, py: Python<'_>) -> PyResult<(usize, f64)> {
         // No thread is started for a cancelled call, so it must end here, or a drain would wait.
@@ -79,7 +108,11 @@ impl CallQueue {
         let state = self.state.lock();
         let oldest = state.calls.iter().map(|call| call.since).min();
         let waited = oldest.map_or(0.0, |oldest| oldest.elapsed().as_secs_f64());
-        Ok((state.calls.ready_len(), waited))
+        // A message that has just got its turn wakes no idle thread: its predecessor's takes it.
+        Ok((
+            state.calls.ready_len().saturating_sub(state.idle.len()),
+            waited,
+        ))
     }
 
     /// Refuse the queued calls, and end the handler threads once they are idle.
@@ -88,7 +121,10 @@ impl CallQueue {
     }
 
     fn __traverse__(&self, visit: Visit<'_>) -> Visited {
-        gc::traverse(visit, &[&self.engine, &self.shortage, &self.state])
+        gc::traverse(
+            visit,
+            &[&self.engine, &self.shortage, &self.contention, &self.state],
+        )
     }
 }
 
@@ -107,7 +143,9 @@ impl CallQueue {
         };
         while let Some((call, is_wanted)) = self.engine.get().with(py, pop)? {
             if is_wanted {
-                self.state.lock().calls.rotate();
+                let mut state = self.state.lock();
+                state.calls.rotate();
+                state.begin_turn(&call);
                 return Ok(Some(call));
             }
             self.end(py, call.message.get())?;
@@ -116,6 +154,7 @@ impl CallQueue {
     }
 
     fn end(&self, py: Python<'_>, message: &Message) -> PyResult<()> {
+        self.state.lock().end_turn(message);
         (self.engine.get()).with(py, |core| core.end_message(py, message))
     }
 }

@@ -58,8 +58,6 @@ class Handled:
         self._may_finish.set()
 
     def _check_order(self):
-        if not self._has_tasks:  # Threads take messages in order, but record them in any order.
-            self._started.sort(key=lambda payload: int(payload.split(b"/")[1]))
         for payload in self._started:
             self._flows[int(payload.partition(b"/")[0])].arrived(payload)
 

@@ -104,7 +104,7 @@ def receive(pipe, kind, next_hop=None):
     threading.Thread(target=receiver.answer).start()
     if kind == "threads":
         node = zt.sync.open_node("127.0.0.1:0", node_id=kind, handler_threads=AT_ONCE, **NODE)
-        node.handle("event", lambda _: receiver.block(AT_ONCE / CAPACITY))
+        node.handle("event", lambda _: receiver.block(AT_ONCE / CAPACITY), ordered=False)
         receiver.report(node)
         threading.Event().wait()
     asyncio.run(receiver.serve(kind, next_hop))

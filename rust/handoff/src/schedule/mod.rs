@@ -4,11 +4,13 @@
 
 mod queue;
 mod tasks;
+mod turns;
 
 use std::hash::Hash;
 
 pub use queue::FairQueue;
 pub use tasks::{Arrival, Scheduler};
+pub use turns::Turns;
 
 /// How long handlers may start back to back before the event loop serves its timers and sockets. It
 /// exceeds the engine's own budget for a loop iteration, so that short handlers never reach it.

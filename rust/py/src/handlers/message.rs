@@ -1,6 +1,7 @@
 //! The `Message` that handlers receive, and its ways to reply: by result, deferred or forwarded.
 
 use std::borrow::Cow;
+use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -17,6 +18,7 @@ use crate::faults::{self, Fault};
 use crate::group::chosen::Choice;
 use crate::handlers::reply::{Deferred, Reply, already_answered, fault, reply};
 use crate::handlers::response::Response;
+use crate::handlers::workers::sender_of;
 use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
 use crate::runtime::Key;
@@ -159,6 +161,18 @@ impl Message {
     ///     NotSupported: The caller is not a gRPC client.
     fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
         self.response(py)?.set_compression(encoding)
+    }
+
+    /// Identifies a one-way message's sender and subject, whose messages handler threads take in
+    /// turn; `None` for a request. It outlasts a connection, and tells apart nodes of one name.
+    #[getter(_turn)]
+    pub(crate) fn turn(&self, py: Python<'_>) -> Option<u64> {
+        self.is_one_way().then(|| {
+            let peer = self.peer_handle.get();
+            let instance = peer.info(|info| info.instance).flatten();
+            let subject = self.subject.bind(py).to_string_lossy();
+            foldhash::quality::FixedState::default().hash_one((sender_of(peer), instance, subject))
+        })
     }
 
     /// Whether the message's async handler was cancelled. Any thread may read this.

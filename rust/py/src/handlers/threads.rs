@@ -1,10 +1,14 @@
 //! The queue between the engine and the handler threads of `ztransport.sync`.
+//!
+//! One sender's one-way messages of one subject are handled in *turn*: each enters the queue only
+//! when the handler of the previous one has ended.
 
 use std::time::Instant;
 
+use foldhash::HashMap;
 use pyo3::prelude::*;
 use ztransport_engine::ConnectionKey;
-use ztransport_handoff::schedule::{FairQueue, Queued};
+use ztransport_handoff::schedule::{FairQueue, Queued, Turns};
 
 use crate::gc::{self, Traverse, Visit, Visited};
 use crate::handlers::drain::abandon;
@@ -22,6 +26,8 @@ pub(crate) struct Call {
     pub(crate) function: Py<PyAny>,
     pub(crate) message: Py<Message>,
     pub(crate) since: Instant,
+    /// The key in [`State::turns`]; `None` if the call may run in parallel with any other.
+    pub(crate) turn: Option<u64>,
 }
 
 impl Call {
@@ -63,6 +69,10 @@ impl Queued for Call {
 pub(crate) struct State {
     /// The queued calls. Cancelled ones are removed lazily.
     pub(crate) calls: FairQueue<Call>,
+    /// The one-way messages that wait for their turn to enter `calls`.
+    pub(crate) turns: Turns<Call>,
+    /// The turns of the running handlers, by the address of their message.
+    running_turns: HashMap<usize, u64>,
     /// The length of the queue after cancelled calls were last removed.
     swept_length: usize,
     pub(crate) idle: Vec<Py<Waiter>>,
@@ -71,7 +81,8 @@ pub(crate) struct State {
 
 impl Traverse for State {
     fn traverse(&self, visit: &Visit<'_>) -> Visited {
-        (self.calls.iter()).try_for_each(|call| visit.call(&call.function))?;
+        let mut calls = self.calls.iter().chain(self.turns.iter());
+        calls.try_for_each(|call| visit.call(&call.function))?;
         self.idle.traverse(visit)
     }
 }
@@ -82,6 +93,8 @@ pub(crate) struct CallQueue {
     pub(crate) engine: Py<Engine>,
     /// Notified when a call finds no idle thread, so that Python can start another.
     pub(crate) shortage: Py<Notifier>,
+    /// Notified when messages begin to wait for their turn, so that Python can log long waits.
+    pub(crate) contention: Py<Notifier>,
     pub(crate) state: Guarded<State>,
 }
 
@@ -105,7 +118,9 @@ impl CallQueue {
             for key in state.calls.iter().filter_map(Call::key) {
                 core.workers().for_threads.remove(key);
             }
-            (state.wake_idle(core), state.calls.extract(|_| true))
+            let mut calls = state.calls.extract(|_| true);
+            calls.extend(state.turns.clear());
+            (state.wake_idle(core), calls)
         })?;
         calls.iter().try_for_each(|call| call.refuse(py))
     }
@@ -118,13 +133,19 @@ pub(crate) struct InThread {
     queue: Py<CallQueue>,
     #[pyo3(get)]
     function: Py<PyAny>,
+    #[pyo3(get)]
+    is_ordered: bool,
 }
 
 #[pymethods]
 impl InThread {
     #[new]
-    fn new(queue: Py<CallQueue>, function: Py<PyAny>) -> InThread {
-        InThread { queue, function }
+    fn new(queue: Py<CallQueue>, function: Py<PyAny>, is_ordered: bool) -> InThread {
+        InThread {
+            queue,
+            function,
+            is_ordered,
+        }
     }
 
     /// Queues a message on behalf of another handler that has received it. The handler thread then
@@ -148,12 +169,17 @@ impl InThread {
             function: self.function.clone_ref(py),
             message: message.clone().unbind(),
             since: Instant::now(),
+            turn: self.is_ordered.then(|| message.get().turn(py)).flatten(),
         };
         let queued = queue.engine.get().with(py, |core| {
             let mut state = queue.state.lock();
             if !core.count_handler(message.get().node(), call.is_one_way()) || state.is_closed {
                 return Err(call);
             }
+            let Some(call) = state.admit(call) else {
+                let is_first = state.turns.len() == 1;
+                return Ok((is_first.then_some(&queue.contention), None, Vec::new()));
+            };
             let cancelled = state.sweep(core);
             if let Some(key) = call.key() {
                 core.workers().for_threads.insert(key, ());
@@ -166,17 +192,45 @@ impl InThread {
                 None => state.idle.pop(),
             };
             core.wake(thread.iter().map(|thread| thread.get().token()));
-            Ok((thread, cancelled))
+            Ok((
+                thread.is_none().then_some(&queue.shortage),
+                thread,
+                cancelled,
+            ))
         })?;
         match queued {
-            Ok((Some(_thread), _cancelled)) => Ok(()),
-            Ok((None, _cancelled)) => queue.shortage.get().notify(py),
+            Ok((None, _thread, _cancelled)) => Ok(()),
+            Ok((Some(notifier), _thread, _cancelled)) => notifier.get().notify(py),
             Err(call) => call.refuse(py),
         }
     }
 }
 
 impl State {
+    /// Returns a new call, unless it must wait for its turn.
+    fn admit(&mut self, call: Call) -> Option<Call> {
+        match call.turn {
+            Some(turn) => self.turns.arrive(turn, call),
+            None => Some(call),
+        }
+    }
+
+    /// Records that a thread has taken a call from the queue.
+    pub(crate) fn begin_turn(&mut self, call: &Call) {
+        let address = address_of(call.message.get());
+        (self.running_turns).extend(call.turn.map(|turn| (address, turn)));
+    }
+
+    /// Queues the message that waits for the handler of `message`, if that still has its turn. It
+    /// goes behind the other calls, so that a backlog starves none of them.
+    pub(crate) fn end_turn(&mut self, message: &Message) {
+        if let Some(turn) = self.running_turns.remove(&address_of(message))
+            && let Some(next) = self.turns.end(turn)
+        {
+            self.calls.push(next);
+        }
+    }
+
     /// Wakes all idle threads. Returns their waiters for the caller to drop after unlocking the
     /// engine.
     fn wake_idle(&mut self, core: &mut Core) -> Vec<Py<Waiter>> {
@@ -208,4 +262,8 @@ impl State {
         self.swept_length = self.calls.len();
         cancelled
     }
+}
+
+fn address_of(message: &Message) -> usize {
+    std::ptr::from_ref(message).addr()
 }
