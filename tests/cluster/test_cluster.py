@@ -472,7 +472,7 @@ async def test_awaiting_a_key_rotation_waits_for_it_to_start_and_then_to_finish(
     async with member(backend, "a") as a:
         rotation = a.rotate_key(NEXT_KEY)
         with monkeypatch.context() as uninstalled:
-            before = SimpleNamespace(rotation=lambda: (0, False, 1, 1, 1, ()))
+            before = SimpleNamespace(rotation=lambda: (0, 0, False, 1, 1, 1, ()))
             uninstalled.setattr(a, "_core", before)
             running = rotation.progress
         assert (running.epoch, running.is_running) == (1, True)

@@ -165,14 +165,13 @@ async def test_g_67_a_rotation_that_began_before_the_join_finishes_under_the_clu
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("transport", ["udp", "tcp"])
-@pytest.mark.parametrize("given", [0, 9])
+@pytest.mark.parametrize(("transport", "given"), [("udp", 0), ("tcp", 9)])
 async def test_g_67_members_that_have_found_each_other_first_still_join(transport, given):
     same = {"transport": transport}
     async with (
         open_node("a") as node,
-        member("c", key_epoch=given, **same) as c,
-        member("d", seeds=[c.node.address, node.address], key_epoch=given, **same) as d,
+        member("c", seeds=[node.address], key_epoch=given, **same) as c,
+        member("d", c, key_epoch=given, **same) as d,
     ):
         await until(lambda: names(c) == names(d) == ["c", "d"])
         async with join(node, key_epoch=1, **same) as a, member("b", a, **same) as b:

@@ -10,7 +10,7 @@ from opentelemetry.sdk.trace import TracerProvider
 
 import ztransport.sync as zt
 from tests.support.blocking import connected
-from tests.support.waiting import block_until
+from tests.support.waiting import HANG_SECONDS, block_until
 from ztransport import tracing
 from ztransport.sync._loop import BackgroundLoop, shared_loop
 
@@ -45,6 +45,7 @@ def test_calls_that_can_end_at_once_do_not_switch_to_the_loop(monkeypatch):
         events = node.subscribe("events")
         with monkeypatch.context() as patch:
             patch.delattr(BackgroundLoop, "run")
+            patch.setattr("ztransport.sync._stream._UPLOAD_WAIT_SECONDS", HANG_SECONDS)
             converse(peer)
             events.close()
         assert list(events) == []
