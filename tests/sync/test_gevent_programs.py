@@ -231,3 +231,17 @@ def test_a_scrape_gets_the_loops_statistics_without_waiting_for_its_deadline():
         print(len(samples) > 1)
     """
     assert run(program) == "True"
+
+
+def test_greenlets_handle_one_senders_messages_in_turn():
+    program = """
+        def record(message):
+            gevent.sleep(0.05 if message.payload == b"paid" else 0)
+            print(message.payload.decode())
+
+        with zt.open_node("127.0.0.1:0", cluster="c", node_id="shop", tls=None) as shop:
+            shop.handle("orders", record)
+            with node.connect(shop.address) as sender:
+                sender.send_many("orders", [b"paid", b"shipped"])
+    """
+    assert run(program).split() == ["paid", "shipped"]

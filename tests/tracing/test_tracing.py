@@ -528,3 +528,41 @@ def test_a_grpc_client_cannot_choose_the_names_of_a_servers_spans(recorded):
 )
 def test_an_address_and_its_port_are_separate_attributes(address, expected):
     assert endpoint("server", address) == expected
+
+
+def test_a_failed_commit_fails_a_traced_upload_and_its_span(recorded: InMemorySpanExporter) -> None:
+    def store(stream: zt.Stream) -> None:
+        rows = list(stream)
+        block_until(lambda: upload.acknowledged_count == len(rows))
+        raise zt.Rejected(507, "the commit has failed")
+
+    def send() -> None:
+        with upload:
+            upload.send_many([b"one", b"two"])
+            upload.finish()
+
+    with connected() as (node, peer):
+        node.handle_stream("store", store)
+        upload = peer.open_stream("store")
+        with pytest.raises(zt.Rejected, match="commit has failed"):
+            send()
+    assert by_kind(recorded)[SpanKind.CLIENT].status.status_code is StatusCode.ERROR
+
+
+@pytest.mark.usefixtures("recorded")
+def test_a_traced_blocking_handler_takes_messages_in_turn_unless_it_is_unordered() -> None:
+    def hold(message: zt.Message) -> None:
+        started.append(message.payload)
+        block_until(may_end.is_set)
+
+    started: list[bytes] = []
+    may_end = threading.Event()
+    with connected() as (node, peer):
+        node.handle("ordered", hold)
+        node.handle("unordered", hold, ordered=False)
+        peer.send_many("ordered", [b"first", b"second"])
+        peer.send_many("unordered", [b"any", b"any"])
+        block_until(lambda: started.count(b"any") == 2)
+        is_second_early = b"second" in started
+        may_end.set()
+    assert (is_second_early, started[-1]) == (False, b"second")

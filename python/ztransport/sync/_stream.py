@@ -164,7 +164,7 @@ class StreamMethods(Closable[awaited.Stream]):
         inner = self._inner
         if not inner._is_unconfirmed_upload:
             return True
-        if not inner._is_finished or inner._has_read_reply:
+        if not inner._is_finished or (inner.sent_count == 1 and inner._has_read_reply):
             return False
         try:
             self._engine.wait_within(time_left(_UPLOAD_WAIT_SECONDS), inner._settled)
