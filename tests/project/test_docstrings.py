@@ -28,7 +28,7 @@ RUSTDOC_MARKUP = re.compile(r"^\s*# \w|\[`|```", re.MULTILINE)
 ASYNC_TERMS = re.compile(r"cancel|await|async|task|event loop|trio", re.IGNORECASE)
 """Words that make a docstring specific to the async API, so the blocking API needs its own."""
 
-DIFFERENT_IN_SYNC = {"Node.peers_changed", "Group.peers_changed"}
+DIFFERENT_IN_SYNC = {"Node.handle_prefix", "Node.peers_changed", "Group.peers_changed"}
 """Attributes that behave differently in the blocking API, beyond blocking instead of awaiting."""
 
 
