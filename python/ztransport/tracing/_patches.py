@@ -23,7 +23,7 @@ from ztransport._core.node import Node
 from ztransport._core.opening import Opening
 from ztransport._core.peer import InSpan, Peer
 from ztransport._core.stream import NO_PAYLOAD, Stream
-from ztransport._errors import Error
+from ztransport._errors import Error, calls_handlers
 from ztransport._group.group import Group
 from ztransport._public import public
 from ztransport._types import Metadata, Payload
@@ -102,7 +102,7 @@ def _instrument(tracer: Tracer) -> None:
     _replace(Peer, "open_stream", _opening(Peer.open_stream, tracer))
     _replace(Group, "_open_stream", _opening_in_group(Group._open_stream, tracer))
     _replace(Message, "defer", deferring(Message.defer))
-    for name in ("forward", "_forward_or_give_up", "_forward_pinned", "_forward_routed"):
+    for name in ("forward", "_forward_or_give_up", "_forward_pinned"):
         _replace(Message, name, forwarding(getattr(Message, name)))
     for name in ("_handle", "_handle_prefix", "_handle_stream", "_handle_stream_prefix"):
         is_by_prefix = name.endswith("_prefix")
@@ -316,14 +316,17 @@ def _handling(
     @functools.wraps(register)
     def traced(node: Node, subject: str, handler: Callable[[Any], Any], *is_async: bool) -> None:
         if isinstance(handler, InThread):
-            in_thread = functools.partial(handle, handler.function)
-            register(node, subject, InThread(handler.queue, in_thread), *is_async)
+            function = functools.partial(handle, handler.function)
+            register(
+                node, subject, InThread(handler.queue, function, handler.is_ordered), *is_async
+            )
             return
         register(node, subject, functools.partial(handle, handler), *is_async)
 
     return traced
 
 
+@calls_handlers
 def _handle(
     tracer: Tracer, handler: Callable[[Any], Any], message: Message | Stream, *, is_by_prefix: bool
 ) -> Any:
@@ -349,6 +352,7 @@ def _handle(
     return result
 
 
+@calls_handlers
 async def _finish(callers: context.Context, served: HandlerSpan, result: Awaitable[Any]) -> Any:
     try:
         with Current(served.span, callers):
