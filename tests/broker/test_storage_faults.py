@@ -106,7 +106,7 @@ async def test_a_failed_sync_confirms_nothing_and_ends_the_broker(broker):
         await write(broker)
         broker.disk.begin("broken")
         async with roles.client(broker.address) as peer:
-            with pytest.raises(zt.Error) as caught:
+            with pytest.raises(ConnectionError) as caught:
                 await peer.request("publish", b"tea", metadata={"topic": b"orders"})
         print(repr(caught.value))
         assert not caught.value.retry_safe
@@ -180,7 +180,7 @@ async def test_a_damaged_page_ends_the_broker(broker):
     overwrite(path, path.read_bytes().index(b"order 10;") // PAGE_BYTES * PAGE_BYTES, b"\xff" * 8)
     with broker.running():
         async with roles.client(broker.address, "billing") as peer:
-            with pytest.raises(zt.Error):
+            with pytest.raises(ConnectionError):
                 await roles.drained(await peer.open_stream("subscribe", b"orders"))
         code, line = broker.wait(), last_line(broker)
     assert (code, str(broker.disk.store) in line) == (1, True)

@@ -65,7 +65,10 @@ async def test_a_stopping_broker_delivers_the_messages_that_it_acknowledged_to_p
 
 @pytest.mark.slow
 async def test_a_stopping_broker_reports_how_many_undelivered_messages_are_lost() -> None:
-    async with program("broker", *PLAINTEXT, stderr=subprocess.PIPE) as (process, address):
+    async with program("broker", *PLAINTEXT, "--in-memory", stderr=subprocess.PIPE) as (
+        process,
+        address,
+    ):
         async with roles.client(address) as peer:
             await roles.publish(peer, b"jobs", [b"1", b"2"])
         process.terminate()
