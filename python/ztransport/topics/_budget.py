@@ -77,7 +77,7 @@ class Budget:
         for log in logs:
             while topic.size + needed > self.free and log.topic.size >= topic.size:
                 floor = log.subscribers.floor()
-                if not (self._cut(log, floor) or log.subscribers.give_up_at(floor, "memory")):
+                if not (self._cut(log, floor) or log.subscribers.give_up_at(floor)):
                     break
         if topic.size + needed > self.free:
             self._search_at = next_search(len(logs))
@@ -119,9 +119,7 @@ class Budget:
             count = log.end - log.subscribers.floor()
             backlogs[log.topic] += log.size * count // max(1, log.next - log.begin)
         left = max(0, used + self.free - backlogs.total())
-        for (
-            topic
-        ) in topics:  # A full one equals the space that is left, and a half full one a third.
+        for topic in topics:  # A full one equals the space that is left; a half full one, a third.
             was_half_full = topic.is_half_full
             topic.is_half_full = (4 if was_half_full else 3) * backlogs[topic] > left
             if topic.is_half_full and not was_half_full:

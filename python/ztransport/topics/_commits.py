@@ -50,9 +50,7 @@ class Commits:
         self.next = Commit()  # It takes what is accepted now.
         self.changed: dict[int, Log | None] = {}  # Its states; `None` for a removed partition.
         self.moved: set[Log] = set()  # The partitions whose states can wait for `save_moved`.
-        self.due: Notifier | None = (
-            None  # It wakes `serve`. Without it, changes are written at once.
-        )
+        self.due: Notifier | None = None  # It wakes `serve`. Without it, nothing waits.
         self.seconds = 0.0
         self._pending: list[Log] = []
         self._is_due = self._has_unrecorded = False

@@ -6,7 +6,7 @@ import logging
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import accumulate, groupby
 from typing import TYPE_CHECKING, Final
 
 import ztransport as zt
@@ -50,9 +50,7 @@ class Holds:
         self.log, self.rules, self.commits = log, rules, commits
         self.names: dict[str, Name] = {}
         self.cursors: set[Cursor] = set()
-        self.consumed = (
-            consumed  # The highest acknowledged offset. Later messages wait for anybody.
-        )
+        self.consumed = consumed  # The highest acknowledged offset; later ones wait for anybody.
         self._counted = log.begin, log.begin_total  # A recent `committed` offset, and its total.
 
     def add(self, name: Name) -> Name:
@@ -112,10 +110,17 @@ class Holds:
 
         possible = fitting(0, 0)
         count = fitting(self.log.next - self._counted[0], self.log.next_total - self._counted[1])
-        while count < possible and (count := fitting(*self.backlog())) < possible:
-            if not self.give_up_at(self._counted[0], "queue_full"):
+        if count == possible or (count := fitting(*self.backlog())) == possible:
+            return count
+        log, held = self.log, sorted(self.held(), key=lambda name: name.offset)
+        last = log.end - max(1, self.unread())
+        for offset, names in groupby(held, lambda name: max(log.begin, name.offset)):
+            backlog = log.next - offset, log.next_total - log.total_at(offset)
+            if offset > last or fitting(*backlog) == possible:
                 break
-        return count
+            if [name for name in names if not self._give_up_idle([name], "queue_full", offset)]:
+                break
+        return fitting(*self.backlog())
 
     def hold_again(self, name: Name) -> None:
         """Let messages wait for a name that is here, once its backlog is within the limits."""
@@ -131,9 +136,8 @@ class Holds:
         away = [name for name in self.names.values() if not name.streams]
         if len(away) < (limit := self.rules.subscriptions_max):
             return
-        if len(self.absent()) >= limit and not self._give_up_idle(
-            self.absent(), "subscriptions_max"
-        ):
+        absent = self.absent()
+        if len(absent) >= limit and not self._give_up_idle(absent, "subscriptions_max"):
             raise zt.Overloaded(
                 f"{self.log.label} keeps messages for {limit} absent subscribers:"
                 " subscriptions_max. Keep a subscriber's name across restarts, or set"
@@ -150,10 +154,10 @@ class Holds:
         acknowledged_at = self.log.topic.acknowledged_at.get(name.key, 0) if name.has_read else 0
         return self.rules.now() - max(name.known_since, acknowledged_at)
 
-    def give_up_at(self, floor: int, reason: str) -> bool:
+    def give_up_at(self, floor: int) -> bool:
         """Give up on one name that holds the offset ``floor``, if its hold is over."""
         last = [name for offset, name in self.needs() if offset <= floor < self.log.end]
-        return self._give_up_idle(last, reason, floor)
+        return self._give_up_idle(last, "memory", floor)
 
     def _give_up_idle(self, names: list[Name], reason: str, needed: int | None = None) -> bool:
         for name in names:

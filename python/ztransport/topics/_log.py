@@ -74,6 +74,8 @@ class Log:
         return self.next_total - self.begin_total + self._store.overhead * (self.next - self.begin)
 
     def state(self) -> State:
+        if not self._store.is_durable:  # Only deletions concern a store in memory.
+            return {"begin": self.begin}
         state = {name: getattr(self, name) for name in _STORED} | self.subscribers.state()
         return {"topic": self.topic.name, "is_viewed": self.topic.is_viewed, **state}
 
