@@ -145,6 +145,7 @@ def test_a_stray_line_is_numbered_as_an_editor_does(load, caplog, ending):
 def test_the_text_that_tools_write_around_certificates_is_not_reported(load, caplog):
     heading = b"Bag Attributes\n    localKeyID: 01 00\nsubject=CN=new\nNew Root\n========\n"
     heading += b"SHA-256: %s\n" % hashlib.sha256(NEW.der).hexdigest().encode()
+    heading += b"Source: /etc/pki/company/internal/production/partners/authorities/current/ca\n"
     material = load(b"# M\xfcller\n" + OLD.pem + heading + NEW.pem + b"\0")
     assert (admits(material, OLD), admits(material, NEW), caplog.messages) == (True, True, [])
 

@@ -67,10 +67,16 @@ pub(crate) fn is_base64_der(text: &[u8]) -> bool {
     text.starts_with(b"MI") && text.iter().copied().all(is_base64)
 }
 
-/// Whether `line` has a long run of base64. A fingerprint in hexadecimal does not count.
+/// Whether `line` has a long run of base64. A fingerprint in hexadecimal or a path lacks one of the
+/// kinds of character that encoded data of that length has.
 fn has_long_base64(line: &[u8]) -> bool {
+    let kinds = [
+        u8::is_ascii_uppercase,
+        u8::is_ascii_lowercase,
+        u8::is_ascii_digit,
+    ];
     let mut runs = line.split(|byte| !is_base64(*byte));
-    runs.any(|run| run.len() >= BASE64_LINE_MIN && !run.iter().all(u8::is_ascii_hexdigit))
+    runs.any(|run| run.len() >= BASE64_LINE_MIN && kinds.iter().all(|kind| run.iter().any(kind)))
 }
 
 /// Fails if a line between the sections may be part of a certificate or CRL.
