@@ -187,3 +187,11 @@ async def test_a_restarted_broker_on_a_unix_socket_gets_messages_without_refusal
                 faults = peer.statistics().received.faults.messages
                 assert [await publish(peer, "t", b"") for _ in range(5)] == [1, 2, 3, 4, 5]
                 assert peer.statistics().received.faults.messages == faults
+
+
+async def test_publishes_to_the_peer_of_a_key_share_its_lanes():
+    async with roles.broker() as broker, roles.client(broker.node.address) as peer:
+        group = await zt.open_group(peer._dialler(), [broker.node.address])
+        await until(lambda: group.peers)
+        assert [await publish(group.peer_for(key), "t", b"") for key in "abc"] == [0, 1, 2]
+        assert group.peers[broker.node.address]._lanes is not None
