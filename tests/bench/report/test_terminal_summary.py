@@ -77,6 +77,18 @@ def test_a_command_is_called_by_its_program_and_its_http_load_is_described():
     assert "No request failed. uvicorn and nginx shared one core" in text
 
 
+def test_a_tie_at_the_rate_is_followed_by_the_figure_that_broke_it():
+    run = uvicorn_run({"plain": 100, "tls": 135, NGINX: 135})
+    assert "Use TLS in uvicorn or TLS at nginx: this run shows no difference" in text_of(run)
+    for window in run.windows:
+        if (window["variant"], window["load"]) == ("tls", "closed"):
+            window["cpu_us"]["broker"] *= 1.25
+    assert (
+        "Use TLS at nginx. It adds 35 % ±2 to the CPU time, and TLS in uvicorn adds 35 % ±2. With "
+        "64 in flight, TLS at nginx needs 20 % less server CPU time than TLS in uvicorn."
+    ) in text_of(run)
+
+
 @pytest.mark.slow
 def test_no_output_calls_a_command_a_broker_or_the_process():
     result = evaluate(uvicorn_run())

@@ -32,7 +32,7 @@ def sentences(
             if saving := _saving(evidence, scene, chosen, subject):
                 return [saving]
             continue
-        return [_under_load(evidence, scene, text), *_savings_that_bounds_hide(evidence, chosen)]
+        return [_under_load(evidence, scene, text), *_hidden_saving(evidence, chosen)]
     return []
 
 
@@ -57,16 +57,22 @@ def added_clause(
     return f"{clause}, and {rival_name} adds {rivals}" if rivals else clause
 
 
-def _savings_that_bounds_hide(evidence: Evidence, chosen: str) -> list[str]:
-    """The rival's difference from plaintext may be unclear, but not that from the choice."""
+def _hidden_saving(evidence: Evidence, chosen: str) -> list[str]:
+    """State the saving that decided, if what the choice and its rival add does not show it.
+
+    Their differences from plaintext may be unclear or alike, or full load has broken a tie.
+    """
     sweep = evidence.sweep
     rival = rival_of(sweep, chosen)
     comparison = paired(sweep.stated or sweep.closed, rival or chosen, st.PLAIN, st.SERVER_CPU)
     if rival is None or comparison is None:
         return []
     scene = sweep.stated or sweep.closed
-    is_vague = scene and words.CANNOT_TELL in (added_percent(scene, one) for one in (chosen, rival))
-    if comparison.cost == terms.DEARER and not is_vague:
+    added = {added_percent(scene, one) for one in (chosen, rival) if scene}
+    is_vague = words.CANNOT_TELL in added or len(added) == 1
+    choices = (evidence.choice, evidence.first_hop)
+    is_tied = any({chosen, rival} <= choice.findings.keys() for choice in choices)
+    if comparison.cost == terms.DEARER and not (is_vague or is_tied):
         return []
     for scene in (sweep.stated, sweep.closed):
         if scene and (saving := _saving(evidence, scene, chosen, name(sweep, chosen))):
