@@ -67,6 +67,8 @@ class Scenario:
     """The value of `--duration`."""
     sized: Record | None = None
     """The profile's fields that were changed to fit `--duration`; None until the plan is sized."""
+    settling: Record = field(default_factory=dict)
+    """With `--command`, the `requests` that warm each new server, and whether it `is_settled`."""
     open_s: float | None = None
     """The profile's seconds of open loop."""
     emulated_rtt_s: float | None = None

@@ -2,6 +2,7 @@
 
 A flood leaves a batch to write or a queue to work off, or uses up a rate limit. The windows after
 it would blame the server for that, and no pause between them is long enough for every server.
+Only a server that starts cold gets a flood first, which `settling` decides.
 """
 
 from __future__ import annotations

@@ -89,6 +89,15 @@ def test_a_tie_at_the_rate_is_followed_by_the_figure_that_broke_it():
     ) in text_of(run)
 
 
+@pytest.mark.parametrize(("requests", "cause"), [(9_000, "had not settled"), (0, "no warm-up")])
+def test_a_server_that_may_be_cold_gets_a_warning(requests, cause):
+    run = uvicorn_run()
+    run.manifest["scenario"]["settling"] = {"requests": requests, "is_settled": True}
+    assert "cold" not in text_of(run)
+    run.manifest["scenario"]["settling"]["is_settled"] = False
+    assert re.search(f"uvicorn may have been measured cold: [^.]*{cause}", text_of(run))
+
+
 @pytest.mark.slow
 def test_no_output_calls_a_command_a_broker_or_the_process():
     result = evaluate(uvicorn_run())

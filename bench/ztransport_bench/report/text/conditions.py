@@ -166,6 +166,7 @@ def notes(summary: Summary, decision: Decision) -> list[str]:
         *_machine_notes(summary.manifest),
         *speed_notes(summary),
         *background_notes(summary),
+        *_cold_notes(summary),
         *dict.fromkeys(_placement_notes(summary)),  # Several hosts may give the same note.
         *_proxy_notes(summary.manifest),
         *_cut_notes(summary.manifest),
@@ -290,6 +291,17 @@ def background_notes(summary: Summary) -> Iterator[str]:
     if coverage.machine(summary) == coverage.BUSY:
         text += " It can also make the machine look busy."
     yield text
+
+
+def _cold_notes(summary: Summary) -> Iterator[str]:
+    scenario = summary.scenario
+    if scenario.settling.get("is_settled", True):
+        return
+    if scenario.settling["requests"]:
+        cause = "its CPU time had not settled when the warm-up ended. Give a longer --duration"
+    else:
+        cause = "it did not serve every request at full load, so it got no warm-up"
+    yield f"{scenario.program} may have been measured cold: {cause}."
 
 
 def _crash_notes(manifest: Record) -> Iterator[str]:

@@ -1,0 +1,105 @@
+"""The server of a command is warmed at full load, but only if its CPU time falls with use."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.bench_runs import window
+from ztransport_bench.job import Job
+from ztransport_bench.plan.settings import Settings
+from ztransport_bench.record.window import Window
+from ztransport_bench.run import duration_plan, settling
+from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.schedule import Schedule
+from ztransport_bench.run.settling import LIMIT_S, PROBE_S, Settling
+
+COMPILED_AT = 3_000
+CLOCK = SimpleNamespace(now=0.0, monotonic=lambda: CLOCK.now)
+
+
+@pytest.fixture(autouse=True)
+def virtual_time(monkeypatch):
+    CLOCK.now = 0.0
+    monkeypatch.setattr(settling, "time", CLOCK)
+
+
+def compiling(served):
+    return 250 if served < COMPILED_AT else 50
+
+
+class Process:
+    """Fills its core. `cost` gives a request's CPU µs from the number of earlier requests."""
+
+    def __init__(self, cost, **facts):
+        self.cost, self.facts = cost, facts
+        self.served = self.probes = 0
+
+    def flood(self):
+        us = self.cost(self.served)
+        count = round(1e6 * PROBE_S / us)
+        self.served += count
+        self.probes += 1
+        CLOCK.now += 1.1 * PROBE_S
+        line = window(load="closed", count=count, costs={"broker": us})
+        return [Window.of(line | {"seconds": PROBE_S} | self.facts)]
+
+
+@pytest.mark.parametrize("cost", [compiling, lambda served: max(50, 300 - served / 10)])
+def test_a_new_process_gets_the_requests_after_which_the_first_was_warm(cost):
+    found = settling.find(Process(cost).flood, LIMIT_S)
+    assert found.is_settled
+    later = Process(cost)
+    assert settling.warm(later.flood, found.requests, LIMIT_S)
+    assert cost(later.served) == 50
+    assert later.probes <= 15
+
+
+@pytest.mark.parametrize(("us", "probes"), [(10, 6), (200, 15), (10_000, 15)])
+def test_a_server_with_a_level_cost_gets_no_flood_before_its_rate(us, probes):
+    process = Process(lambda _: us)
+    assert settling.find(process.flood, LIMIT_S) == Settling(0, is_settled=True)
+    assert process.probes == probes
+
+
+def test_a_cost_that_keeps_falling_ends_at_the_limit_and_is_not_called_settled():
+    process = Process(lambda served: 3_000 / (100 + served) ** 0.4)
+    found = settling.find(process.flood, LIMIT_S)
+    assert found == Settling(process.served, is_settled=False)
+    assert process.probes * PROBE_S <= LIMIT_S
+
+
+@pytest.mark.parametrize("facts", [{"rejected": 5}, {"errors": {"Timeout": 1}}])
+def test_a_server_that_refuses_full_load_is_not_flooded_again(facts):
+    process = Process(compiling, **facts)
+    assert settling.find(process.flood, LIMIT_S) == Settling(0, is_settled=False)
+    assert process.probes == 1
+
+
+def test_both_sides_get_the_warm_up_of_the_colder_one():
+    level, cold = Process(lambda _: 200), Process(compiling)
+    found = settling.find(lambda: [*level.flood(), *cold.flood()], LIMIT_S)
+    assert found.requests > COMPILED_AT
+
+
+def test_a_warm_up_that_is_cut_short_says_so():
+    process = Process(compiling)
+    assert not settling.warm(process.flood, 2 * COMPILED_AT, 0.3)
+    assert process.probes == 3
+
+
+@pytest.mark.parametrize(("duration_s", "warming_s"), [(10, 0), (60, 20), (600, 200)])
+def test_the_warm_ups_get_a_third_of_the_duration_if_a_verdict_leaves_that(duration_s, warming_s):
+    profile = Job(Settings(handler="json:dumps", variant="plain,tls"), "run").profile
+    processes = 2 * (1 + duration_plan.GENERATIONS_MIN)
+    profile = replace(profile, duration_s=duration_s)
+    limit_s = settling.limit_s(profile, duration_plan.warming_s(profile))
+    assert processes * limit_s == pytest.approx(warming_s)
+
+
+@pytest.mark.parametrize(("left_s", "warming_s"), [(55, 5), (15, 0)])
+def test_a_late_run_gives_up_its_warm_ups_rather_than_its_duration(left_s, warming_s):
+    settings = Settings(handler="json:dumps", variant="plain,tls", rate=200, duration=60)
+    found = {"custom": Calibration(2e-4, {}, False, 0.0, least_rate=5_000)}
+    schedule = Schedule(Job(settings, "run").profile.resolved({}), found, {"custom": [200]}, 1)
+    assert duration_plan.warming_left_s(schedule, left_s, 1.0) == pytest.approx(warming_s)
