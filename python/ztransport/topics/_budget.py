@@ -77,7 +77,7 @@ class Budget:
         for log in logs:
             while topic.size + needed > self.free and log.topic.size >= topic.size:
                 floor = log.subscribers.floor()
-                if not (self._cut(log, floor) or log.subscribers.give_up_at(floor)):
+                if not (self._cut(log, floor) or log.subscribers.give_up_at(floor, "memory")):
                     break
         if topic.size + needed > self.free:
             self._search_at = next_search(len(logs))

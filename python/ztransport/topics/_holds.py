@@ -17,8 +17,7 @@ from ztransport.topics._rules import Rules
 if TYPE_CHECKING:
     from ztransport.topics._subscribers import Cursor
 
-_STALL_SECONDS: Final = 5.0
-"""A connected name gets this much more than the hold, so a hold of 0 spares a healthy one."""
+_STALL_SECONDS: Final = 5.0  # Added to a connected name's hold, so that 0 spares a healthy one.
 
 _logger = logging.getLogger("ztransport.broker")
 
@@ -154,10 +153,10 @@ class Holds:
         acknowledged_at = self.log.topic.acknowledged_at.get(name.key, 0) if name.has_read else 0
         return self.rules.now() - max(name.known_since, acknowledged_at)
 
-    def give_up_at(self, floor: int) -> bool:
+    def give_up_at(self, floor: int, reason: str) -> bool:
         """Give up on one name that holds the offset ``floor``, if its hold is over."""
         last = [name for offset, name in self.needs() if offset <= floor < self.log.end]
-        return self._give_up_idle(last, "memory", floor)
+        return self._give_up_idle(last, reason, floor)
 
     def _give_up_idle(self, names: list[Name], reason: str, needed: int | None = None) -> bool:
         for name in names:
