@@ -10,7 +10,8 @@ use ztransport_engine::{ConnectionKey, NodeKey, PeerKey};
 use ztransport_handoff::schedule::{FairQueue, Queued};
 
 use crate::handlers::message::Received;
-use crate::handlers::workers::{PendingJob, sender_of};
+use crate::handlers::workers::PendingJob;
+use crate::peer::handle::sender_of;
 use crate::runtime::core::Engine;
 
 /// The maximum number of requests and streams in the backlog. Flow control does not bound them,

@@ -1,7 +1,6 @@
 //! The state of a pooled handler task, and the handler calls (jobs) that it runs. Its Python
 //! methods are in the module `task`.
 
-use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use pyo3::exceptions::PyRuntimeError;
@@ -17,7 +16,7 @@ use crate::gc::{self, Traverse, Visit, Visited};
 use crate::handlers::drain::{abandon, note_cancelled};
 use crate::handlers::message::Message;
 use crate::handlers::watch::{Snapshot, Watch};
-use crate::peer::handle::PeerHandle;
+use crate::peer::handle::{PeerHandle, sender_of};
 use crate::routing::context::Context;
 use crate::routing::routes::Handler;
 use crate::runtime::Key;
@@ -208,17 +207,6 @@ impl Queued for PendingJob {
             Job::Stream(_) => 0,
         }
     }
-}
-
-/// Identifies the node behind a peer across its connections, by the name that it has sent. Two
-/// senders that get the same number merely share their turns in a queue.
-pub(crate) fn sender_of(peer_handle: &PeerHandle) -> u64 {
-    let hasher = foldhash::fast::FixedState::default();
-    let hash = peer_handle.info(|info| match info.node_id.is_empty() {
-        true => hasher.hash_one(peer_handle.peer()),
-        false => hasher.hash_one((peer_handle.node, &info.node_id, &info.advertise)),
-    });
-    hash.unwrap_or_default()
 }
 
 /// Marks a task that was woken or created to run a handler, and has not yet taken its call.

@@ -122,6 +122,17 @@ fn instance_of(info: &PeerInfo) -> Option<u64> {
     Some(KEYS.hash_one((&info.node_id, info.instance?)))
 }
 
+/// Identifies the node behind a peer across its connections, by the name that it has sent. Two
+/// senders that get the same number merely share their turns in a queue.
+pub(crate) fn sender_of(peer_handle: &PeerHandle) -> u64 {
+    let hasher = foldhash::fast::FixedState::default();
+    let hash = peer_handle.info(|info| match info.node_id.is_empty() {
+        true => hasher.hash_one(peer_handle.peer()),
+        false => hasher.hash_one((peer_handle.node, &info.node_id, &info.advertise)),
+    });
+    hash.unwrap_or_default()
+}
+
 /// Sets the `peer` and `_call` attributes of a `ztransport.Error`, so that its message names the
 /// failed call. An existing `peer` is kept, and other exceptions are left unchanged.
 pub(crate) fn annotate_error<'py>(
