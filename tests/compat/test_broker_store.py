@@ -12,7 +12,7 @@ ORDERS = [b"tea", b"", b"\xff\x00", b"soup"]
 
 
 async def test_a_store_of_the_format_1_has_its_messages_offsets_and_epoch(tmp_path):
-    store = shutil.copytree(Path(__file__).with_name("store-format-1"), tmp_path / "store")
+    store = shutil.copytree(Path(__file__).with_name("broker_store_1"), tmp_path / "store")
     with closing(Topics(store, partitions=2, retention=0)) as topics:
         async with roles.broker(topics) as broker:
             assert topics.epoch.hex() == "a98217d3efa68a91"
