@@ -12,6 +12,7 @@ import ztransport as zt
 from tests.support import broker_parts, roles
 from tests.support.broker_parts import backlog
 from tests.support.waiting import HANG_SECONDS, until
+from ztransport._core.shutdown import POLL_SECONDS
 from ztransport.pubsub import publish, subscribe
 from ztransport.pubsub._cursor import Cursor
 from ztransport.testing import crash
@@ -364,10 +365,64 @@ async def test_a_drain_lets_a_subscriber_make_calls_until_its_block_ends(partiti
         await until(lambda: backlog(*topics) == 5 + 1)  # The result waits too.
 
 
+async def test_a_drain_ends_the_loop_of_a_subscriber_that_acknowledges_after_it():
+    async def collect():
+        async with subscribe(peer, "jobs", hold=True) as jobs:
+            async for job in jobs:
+                held.append(job)  # noqa: PERF401
+            jobs.acknowledge(*held)
+
+    held = []
+    async with roles.broker(topics := filled(3)) as broker:
+        async with roles.client(broker.node.address) as peer, trio.open_nursery() as nursery:
+            nursery.start_soon(collect)
+            await until(lambda: len(held) == 6)
+            assert await peer._dialler().drain(HANG_SECONDS / 2)
+        async with roles.client(broker.node.address) as peer:
+            assert await next_run(peer, topics) == []
+
+
+@pytest.mark.parametrize("ending", ["drain", "break", "cancel"])
+async def test_a_subscriber_can_unsubscribe_and_make_calls_after_its_loop_in_a_drain(ending):
+    async def work(task_status):
+        async with subscribe(peer, "jobs") as jobs:
+            with trio.CancelScope() as scope:
+                async for _ in jobs:
+                    jobs.acknowledge()
+                    task_status.started(scope)
+                    if ending == "break":
+                        break
+            await until(lambda: node._is_draining)
+            await trio.sleep(4 * POLL_SECONDS)
+            await jobs.unsubscribe()
+            await trio.sleep(4 * POLL_SECONDS)
+            offsets.append(await publish(peer, "totals", b"", timeout=HANG_SECONDS / 2))
+
+    offsets = []
+    async with roles.served(filled(count=1)) as (_, peer), trio.open_nursery() as nursery:
+        node = peer._dialler()
+        scope = await nursery.start(work)
+        if ending == "cancel":
+            scope.cancel()
+        assert await node.drain(HANG_SECONDS / 2)
+    assert offsets == [0]
+
+
+async def test_a_drain_does_not_wait_for_a_block_that_has_unsubscribed_before_it():
+    async def linger(task_status):
+        async with subscribe(peer, "jobs") as jobs:
+            await jobs.unsubscribe()
+            task_status.started()
+            await trio.sleep_forever()
+
+    async with roles.served() as (_, peer), trio.open_nursery() as nursery:
+        await nursery.start(linger)
+        assert await peer._dialler().drain(HANG_SECONDS / 2)
+        nursery.cancel_scope.cancel()
+
+
 @pytest.mark.parametrize("is_acknowledged", [True, False])
-async def test_a_drain_delivers_nothing_more_and_ends_the_loop_after_the_held_messages(
-    is_acknowledged,
-):
+async def test_a_drain_inside_the_block_waits_only_for_the_held_messages(is_acknowledged):
     async def read():
         got.extend([job async for job in jobs])
 

@@ -5,6 +5,7 @@ import itertools
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -20,6 +21,7 @@ from tests.support.broker_parts import backlog
 from tests.support.interrupting import Interrupted, interrupted
 from tests.support.waiting import HANG_SECONDS, block_until
 from ztransport import pubsub
+from ztransport._core.shutdown import POLL_SECONDS
 from ztransport.pubsub.sync import publish, subscribe
 from ztransport.testing import crash
 from ztransport.topics import Topics
@@ -276,7 +278,7 @@ def test_a_drain_ends_a_threads_loop_once_its_work_is_done(node, peer, durable, 
                 has_begun.set()
                 jobs.acknowledge()
                 if is_working:
-                    block_until(lambda: jobs._ahead._merge._is_stopped)
+                    block_until(lambda: jobs._ahead._merge.is_stopped)
                     publish(peer, "results", b"")
 
     has_begun = threading.Event()
@@ -285,6 +287,46 @@ def test_a_drain_ends_a_threads_loop_once_its_work_is_done(node, peer, durable, 
         assert has_begun.wait(HANG_SECONDS)
         assert node.drain(HANG_SECONDS / 2)
         assert worker.result(HANG_SECONDS) is None
+
+
+def test_a_drain_ends_the_loop_of_a_thread_that_acknowledges_after_it(node, peer, topics):
+    def collect():
+        with subscribe(peer, "jobs", hold=True) as jobs:
+            held.extend(jobs)
+            jobs.acknowledge(*held)
+
+    held = []
+    fill(peer, 6)
+    with ThreadPoolExecutor() as pool:
+        worker = pool.submit(collect)
+        block_until(lambda: len(held) == 6)
+        assert node.drain(HANG_SECONDS / 2)
+        worker.result(HANG_SECONDS)
+    block_until(lambda: not backlog(*topics))
+
+
+@pytest.mark.parametrize("must_break", [False, True])
+def test_a_thread_can_unsubscribe_and_make_calls_after_its_loop_in_a_drain(node, peer, must_break):
+    def work():
+        with subscribe(peer, "jobs") as jobs:
+            for _ in jobs:
+                jobs.acknowledge()
+                has_begun.set()
+                if must_break:
+                    break
+            block_until(lambda: jobs._ahead._merge.is_stopped)
+            time.sleep(4 * POLL_SECONDS)
+            jobs.unsubscribe()
+            time.sleep(4 * POLL_SECONDS)
+            return publish(peer, "totals", b"")
+
+    has_begun = threading.Event()
+    fill(peer, 1)
+    with ThreadPoolExecutor() as pool:
+        worker = pool.submit(work)
+        assert has_begun.wait(HANG_SECONDS)
+        assert node.drain(HANG_SECONDS / 2)
+        assert worker.result(HANG_SECONDS) == 0
 
 
 def test_a_drain_does_not_wait_for_the_thread_that_calls_it(node, peer):

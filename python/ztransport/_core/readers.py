@@ -91,7 +91,7 @@ class Readers:
         self.subscriptions: WeakSet[Inbox] = WeakSet()
         self.broker_subscriptions: set[Callable[[list[object]], bool]] = set()
         """For each open `pubsub.subscribe` block, a function that a drain calls with the excused
-        tasks and threads. It returns whether the subscriber is working, and ends one that is not.
+        tasks and threads. It ends the subscriber's loop, and returns whether the drain must wait.
         """
         self._readers: set[ref[Reader]] = set()
         """This is no `WeakSet`, which cannot be iterated while another thread adds to it."""

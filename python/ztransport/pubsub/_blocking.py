@@ -142,7 +142,8 @@ class Subscriber:
     def unsubscribe(self) -> None:
         """Delete the committed offset and end the iteration. Waits for an unreachable broker.
 
-        Any thread may call it. It acknowledges nothing, and raises `Closed` after a drain.
+        Any thread may call it. It acknowledges nothing, and raises `Closed` once the node has
+        drained.
         """
         self._ahead.unsubscribe()
 

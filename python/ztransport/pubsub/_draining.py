@@ -1,43 +1,36 @@
-"""Ends a subscriber when its node drains, by the rule for the readers of `Node.subscribe`."""
+"""Makes a drain end a subscriber's loop, and wait until its block has ended."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 from ztransport.pubsub._merge import Merge
 from ztransport.pubsub._source import node_of
 
 
-@contextmanager
-def ending_in_drain(
-    merge: Merge, owner: object, has_unacknowledged: Callable[[], bool]
-) -> Iterator[None]:
-    """Let a drain stop the deliveries, wait for the subscriber's work, and then close it.
+def end_in_drain(merge: Merge, owner: object, has_unacknowledged: Callable[[], bool]) -> None:
+    """Let a drain end the iteration, and keep the node usable until the block has ended.
 
-    The subscriber works while a message is unacknowledged, and until it asks for the next one. It
-    can make calls in that time. ``owner`` is the task or thread that has entered the block. If that
-    one awaits the drain, it will not ask.
+    ``owner`` is the task or thread that has entered the block. If it awaits the drain, the block
+    cannot end. The drain then closes the subscription itself, once every message is acknowledged.
     """
 
     def is_working(excused: list[object]) -> bool:
-        if merge.is_closed:
+        if merge.is_closed and not merge.is_stopped:  # It has unsubscribed before the drain.
             return False
         merge.stop_deliveries()
-        is_busy = merge.is_unsubscribing or (merge.is_program_busy and owner not in excused)
-        if has_unacknowledged() or is_busy or merge.resend_acknowledgements():
+        if owner not in excused:
+            return True
+        if merge.is_closed:
+            return False
+        if has_unacknowledged() or merge.is_unsubscribing or merge.resend_acknowledgements():
             return True
         merge.is_drained = True
         merge.close()
         return False
 
     node = node_of(merge.source.server)
-    if node is None or node._is_draining:
-        yield
-        return
-    subscriptions = node._shutdown.readers.broker_subscriptions
-    subscriptions.add(is_working)
-    try:
-        yield
-    finally:
-        subscriptions.remove(is_working)
+    if node is not None and not node._is_draining:
+        subscriptions = node._shutdown.readers.broker_subscriptions
+        subscriptions.add(is_working)
+        merge.at_exit.callback(subscriptions.remove, is_working)

@@ -20,7 +20,7 @@ from typing import Final
 import ztransport as zt
 from ztransport._broker.wire import DROPPED, MISROUTED
 from ztransport.pubsub._deliveries import Delivery, Outstanding, Receipt
-from ztransport.pubsub._draining import ending_in_drain
+from ztransport.pubsub._draining import end_in_drain
 from ztransport.pubsub._forgotten import watching_for_forgotten
 from ztransport.pubsub._merge import Merge
 from ztransport.pubsub._reader import OnGap
@@ -89,9 +89,7 @@ class ReadAhead:
         self._merge = await self._stack.enter_async_context(opening(on_gap=on_gap))
         self._stack.callback(self._flush)
         self._stack.enter_context(watching_for_forgotten(self._merge, self.outstanding))
-        self._stack.enter_context(
-            ending_in_drain(self._merge, self._thread, self._has_unacknowledged)
-        )
+        end_in_drain(self._merge, self._thread, self._has_unacknowledged)
         # The loop closes its `open_things` at the interpreter's exit. A daemon thread's
         # subscription would otherwise stay open, and hold up the node's drain.
         self.loop.open_things.add(self._stack)
@@ -108,12 +106,15 @@ class ReadAhead:
         await self._stack.aclose()
 
     def fill(self, count_max: int) -> bool:
-        """Report pending gaps, and wait until `unread` has a message. Return `False` if closed."""
+        """Report pending gaps, and wait until `unread` has a message. Return `False` if ended."""
+        merge = self._merge
         while True:
             if self._gaps:
                 self.report_gaps()
-            if self.unread or self._merge.is_closed:
-                return not self._merge.is_closed
+            if merge.is_stopped or merge.is_closed:
+                return False
+            if self.unread:
+                return True
             growth = _AHEAD_SECONDS / max(monotonic() - self._fetched_at, _AHEAD_SECONDS / 2)
             self._ahead = min(max(math.ceil(self._ahead * growth), _AHEAD_MIN), _AHEAD_MAX)
             if self._watcher is None:
@@ -124,7 +125,7 @@ class ReadAhead:
     def _wait_for_watcher(self, count_max: int) -> None:
         self.loop._check_caller()
         try:
-            self._merge.is_program_busy, self._wanted = False, count_max
+            self._wanted = count_max
             if self._watcher is not None and not self.unread:
                 if (seconds := time_left(wait_slice() or _ALIVE_SECONDS)) == 0:
                     raise expired()

@@ -150,7 +150,7 @@ class Subscriber:
         """Delete the committed offset and end the iteration. Waits for an unreachable broker.
 
         Any task of the same event loop may call it. It acknowledges nothing, and raises `Closed`
-        after a drain.
+        once the node has drained.
         """
         await self._merge.unsubscribe()
 
