@@ -86,4 +86,4 @@ def samples(table: Table, layouts: Layouts) -> Iterator[tuple[str, tuple[str, ..
 
 def _connected_lag(log: Log) -> int:
     offsets = [cursor.offset for cursor in log.subscribers.cursors if cursor.name]
-    return log.subscribers.lag(min(offsets)) if offsets else log.subscribers.unread()
+    return int(log.subscribers.lag(min(offsets)) if offsets else log.subscribers.unread())

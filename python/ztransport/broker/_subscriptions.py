@@ -15,9 +15,9 @@ from ztransport.broker._delivery import Sender, stopping
 from ztransport.broker._misrouting import Misrouting
 from ztransport.topics import Topics, partition_of
 from ztransport.topics._commits import FAILED
+from ztransport.topics._cursor import Cursor
 from ztransport.topics._log import Log
 from ztransport.topics._store import StorageError
-from ztransport.topics._subscribers import Cursor
 from ztransport.topics._topics import table_of
 
 _PARTITION_CHOICES: Final = frozenset({"partition", "key", wire.READER_KEY})

@@ -6,40 +6,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-import trio
-
 import ztransport as zt
 from ztransport._backends.trio_waiting import WaitedThread
-from ztransport._broker import refusals, wire
+from ztransport._broker import refusals
 from ztransport._ztransport import Notifier
-from ztransport.topics._log import Log
+from ztransport.topics._log import Commit, Log
 from ztransport.topics._rules import Rules
 from ztransport.topics._store import Batch, DiskFull, State, StorageError, Store
 
 FAILED: Final = "the broker's storage has failed"
 
 _BURST_GAP_SECONDS: Final = 25e-6  # Messages that follow this closely have arrived together.
-
-
-class Commit:
-    """The publishers that wait for one transaction."""
-
-    def __init__(self) -> None:
-        self.replies: list[tuple[zt.Reply, int]] = []  # Each has its message's offset.
-        self.done = trio.Event()
-        self.error: zt.Error | None = None
-
-    async def wait(self) -> None:
-        await self.done.wait()
-        if self.error is not None:
-            raise self.error
-
-    def finish(self, error: zt.Error | None = None) -> None:
-        self.error, pack = error, wire.OFFSET.pack
-        for reply, offset in self.replies:
-            reply.send(pack(offset)) if error is None else reply.fault(error)
-        self.replies.clear()
-        self.done.set()
 
 
 class Commits:

@@ -1,21 +1,17 @@
 """Which messages of a partition must wait for whom, and when the broker gives up on a name."""
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate, groupby
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import ztransport as zt
 from ztransport.topics._commits import Commits
+from ztransport.topics._cursor import Cursor
 from ztransport.topics._log import Log
 from ztransport.topics._rules import Rules
-
-if TYPE_CHECKING:
-    from ztransport.topics._subscribers import Cursor
 
 _STALL_SECONDS: Final = 5.0  # Added to a connected name's hold, so that 0 spares a healthy one.
 

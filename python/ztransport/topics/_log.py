@@ -7,13 +7,13 @@ import math
 from bisect import bisect_right
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
+import trio
+
+import ztransport as zt
+from ztransport._broker import wire
 from ztransport.topics._store import Batch, Head, State, Store
-
-if TYPE_CHECKING:
-    from ztransport.topics._commits import Commit
-    from ztransport.topics._subscribers import Subscribers
 
 _BATCH_BYTES: Final = 1 << 20
 _STORED: Final = ("number", "siblings", "origin", "begin", "begin_total", "end")
@@ -43,13 +43,34 @@ class Topic:
         return self.is_viewed and not self.holders
 
 
+class Commit:
+    """The publishers that wait for one transaction."""
+
+    def __init__(self) -> None:
+        self.replies: list[tuple[zt.Reply, int]] = []  # Each has its message's offset.
+        self.done = trio.Event()
+        self.error: zt.Error | None = None
+
+    async def wait(self) -> None:
+        await self.done.wait()
+        if self.error is not None:
+            raise self.error
+
+    def finish(self, error: zt.Error | None = None) -> None:
+        self.error, pack = error, wire.OFFSET.pack
+        for reply, offset in self.replies:
+            reply.send(pack(offset)) if error is None else reply.fault(error)
+        self.replies.clear()
+        self.done.set()
+
+
 class Log:
     """The offsets from `begin` up to `end` are stored, and those up to `next` await a commit.
 
     Each *total* is the number of payload bytes before the offset of the same name.
     """
 
-    subscribers: Subscribers
+    subscribers: Any  # Its `Subscribers`, which build on this class.
     commit: Commit | None = None  # The transaction of the last accepted message.
 
     def __init__(self, store: Store, topic: Topic, key: int, state: State, last: list[Head]):
