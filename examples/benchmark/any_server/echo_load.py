@@ -6,7 +6,8 @@ async def client(server, size):
     message = os.urandom(size)
     idle = asyncio.Queue()
     for _ in range(16):
-        idle.put_nowait(await asyncio.open_connection(server.host, server.port, ssl=server.ssl))
+        address = server.host, server.port
+        idle.put_nowait(await asyncio.open_connection(*address, ssl=server.ssl))
 
     async def call(_number):
         reader, writer = connection = await idle.get()

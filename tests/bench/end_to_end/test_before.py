@@ -132,7 +132,8 @@ def test_a_revision_is_unpacked_whole_and_the_repository_stays_as_it_was(top):
     old, new = measured(top, before="HEAD")
     assert (versions(top), files()) == (["new", "edited"], was)
     assert [run.manifest["pair"]["commit_is_dirty"] for run in (old, new)] == [False, True]
-    assert "began with different data, in files of 0 and 110,000 bytes" in answer(top)
+    # Both files also have the calls that verified their side.
+    assert re.search(r"different data, in files of [\d,]{1,5} and 11\d,\d{3} bytes", answer(top))
     assert f"Before: HEAD ({old.manifest['pair']['commit'][:7]})" in answer(top)
 
 

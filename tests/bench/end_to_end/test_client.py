@@ -267,7 +267,7 @@ def test_a_clients_late_calls_are_no_sign_of_a_busy_machine(custom):
     result = result_of(summary_of(ONE_RATE, load, change=lambda one: one | late, custom=custom))
     text = " ".join(f"{answer.of(result)} {check_line.of(result)}".split())
     assert "Check cannot tell" in text
-    assert ("the machine was busy" in text) == ("was not quiet" in text) == (not custom)
+    assert ("The machine was busy" in text) == ("was not quiet" in text) == (not custom)
     assert ("client started calls late" in text) == ("jobs:client, blocks" in text) == bool(custom)
 
 

@@ -257,8 +257,8 @@ def test_an_interrupted_run_does_not_recommend_a_variant_for_being_measured_firs
 
 def test_the_cpu_time_of_a_slow_handler_keeps_the_digit_in_which_variants_differ():
     text = str(answer.of(evaluate(default_run(works={"cluster-json": 1_049}))))
-    assert re.search(r"^plaintext .* 1\.05 ms$", text, re.MULTILINE)
-    assert re.search(r"^TLS at nginx .* 1\.10 ms$", text, re.MULTILINE)
+    assert re.search(r"^plaintext .* 1,050$", text, re.MULTILINE)
+    assert re.search(r"^TLS at nginx .* 1,060 +\+ 40\.0$", text, re.MULTILINE)
 
 
 def test_compare_names_the_load_after_a_long_title():

@@ -137,7 +137,7 @@ def test_each_grpc_status_is_counted_by_code_as_a_failure_or_a_rejection():
     assert len(done.stdout.splitlines()) <= 24
     for one in rows(ztransport_bench.load(ztransport_bench.latest())):
         assert set(one.statuses) == {status.name for status in Status}
-        assert one.failed == sum(one.statuses[name] for name in statuses.FAILURES)
+        assert one.failed == sum(one.statuses.get(name, 0) for name in statuses.FAILURES)
         assert one.failed + one.rejected == sum(one.statuses.values())
     table = csv.DictReader(Path("a.csv").read_text().splitlines())
     assert ["DATA_LOSS=" in one["statuses"] for one in table] == [True] * 3
