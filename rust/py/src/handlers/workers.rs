@@ -16,7 +16,7 @@ use crate::gc::{self, Traverse, Visit, Visited};
 use crate::handlers::drain::{abandon, note_cancelled};
 use crate::handlers::message::Message;
 use crate::handlers::watch::{Snapshot, Watch};
-use crate::peer::handle::{PeerHandle, sender_of};
+use crate::peer::handle::sender_of;
 use crate::routing::context::Context;
 use crate::routing::routes::Handler;
 use crate::runtime::Key;
