@@ -4,7 +4,6 @@ import csv
 import json
 import re
 
-import pandas as pd
 import pytest
 
 from tests.support.tree import ROOT
@@ -136,7 +135,10 @@ def figure_at(costs, path):
     return costs
 
 
+@pytest.mark.slow
 def test_page_csv_json_and_data_frame_have_the_same_figures(runs, tmp_path):
+    import pandas as pd
+
     export.write_csv(tmp_path / "figures.csv", runs._result)
     with (tmp_path / "figures.csv").open(encoding="utf-8", newline="") as file:
         in_csv = list(csv.DictReader(file))
