@@ -7,8 +7,7 @@ The topics are in `ztransport.topics`, and a client is in `ztransport.pubsub`. U
         broker.node.handle("orders.count", lambda message: b"%d" % len(orders))
         await trio.sleep_forever()
 
-:doc:`/reference/broker` describes what happens under overload, and
-:doc:`/internals/wire-formats` lists the broker's subjects.
+:doc:`/reference/broker` has its rules, and :doc:`/internals/wire-formats` its subjects.
 """
 
 from typing import Final

@@ -81,8 +81,7 @@ class Log:
         self.origin: int = state["origin"]  # The offset of the partition's first message ever.
         self.begin: int = state["begin"]
         self.begin_total: int = state["begin_total"]
-        head: Head = last[0] if last else (self.begin, 0, self.begin_total)
-        self.end, self.stored_at, self.end_total = head
+        self.end, self.stored_at, self.end_total = (last or [(self.begin, 0, self.begin_total)])[0]
         self.next, self.next_total = self.end, self.end_total
         self.pending: list[bytes] = []  # The accepted messages that no transaction has taken yet.
         self.watchers: set[Callable[[list[bytes]], object]] = set()  # They get each stored batch.
