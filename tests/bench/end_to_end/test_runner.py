@@ -367,11 +367,11 @@ class VirtualRun(runner._Run):
 
     def __init__(self, profile: Profile, window_s: float, reasons: Iterable[list[str]]) -> None:
         record = MemoryRecord({"seed": SEED})
-        session = MagicMock(restart=self._restart)
+        session = MagicMock()
         super().__init__(session, record, profile, lambda _: None)  # type: ignore[arg-type]
         self.now, self.window_s, self.reasons = 0.0, window_s, iter(reasons)
 
-    def _restart(self, _generation: int) -> None:
+    def _restart(self, _generation: int, _workload: str) -> None:
         self.now += self._profile.start_s * len(self._profile.variants)
 
     def _prepare(self) -> Schedule:
