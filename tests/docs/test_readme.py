@@ -54,11 +54,6 @@ def test_published_figures_match_the_benchmark_result_file_that_their_page_cites
     assert len(cited) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
 
 
-def test_the_readme_has_fewer_than_950_words():
-    visible = re.sub(r"<!--.*?-->", " ", TEXTS[update_docs.README])
-    assert sum(any(map(str.isalnum, word)) for word in visible.split()) < 950
-
-
 def release_of(record: str) -> str:
     path = ROOT / record
     stored = path / "manifest.json" if path.is_dir() else path

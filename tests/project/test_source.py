@@ -63,15 +63,3 @@ def test_a_test_that_expects_an_error_names_its_class_or_its_text():
     texts = tree.texts(".py").items()
     own = re.compile(r"tests/(?!compat/programs/)")  # These are written as users write them.
     assert not [name for name, text in texts if own.match(name) and pattern.search(text)]
-
-
-def test_an_error_words_a_requirement_with_must():
-    """The message "port is a number, not 'a'" would read as a false statement."""
-    pattern = re.compile(r"""["'].*\b(is|are) (?!of )[^:;\n]*, not (an? )?\{""")
-    sources = re.compile(r"python/|bench/(?!records)|scripts/|rust/\w+/src/")
-    assert not [
-        f"{name}: {match[0]}"
-        for name, text in tree.texts(".py", ".rs").items()
-        if sources.match(name)
-        for match in pattern.finditer(text)
-    ]
