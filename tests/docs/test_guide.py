@@ -3,8 +3,8 @@
 A fenced block with a file name in its info string is written to that file. A ``console`` block is a
 terminal session: each command follows ``$``, and its expected output follows the command. If the
 block has a name, its last command keeps running. A later block with that name shows its further
-output, or stops it with ``^C`` or ``^\\``. A Python block without a name must be an excerpt of
-the page's programs, which include the examples that it links to.
+output, or stops it with ``^C`` or ``^\\``. The examples that a page links to are among its
+files. A Python block without a name is a fragment, which test_fragments.py checks.
 """
 
 from __future__ import annotations
@@ -255,19 +255,10 @@ def test_the_zeebe_worker_of_the_examples_runs_its_job(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_every_python_code_block_in_the_guide_is_run_or_imported_by_a_command_of_its_page(
-    page: Path,
-) -> None:
+def test_every_program_of_a_page_is_run_or_imported(page: Path) -> None:
     found = blocks(page, "127.0.0.1")
     text = "".join(block.text for block in found)
-    programs = "".join(block.text for block in found if block.name.endswith(".py"))
-    programs += "".join(example.read_text() for example in linked_examples(page))
     for block in found:
-        if block.kind == "python" and not block.name:
-            lines = (
-                line.partition("  # ")[0].removesuffix("...") for line in block.text.splitlines()
-            )
-            assert all(line in programs for line in lines), f"not from a program: {block.text}"
-        elif block.kind == "python":
+        if block.kind == "python" and block.name:
             stem = block.name.removesuffix(".py")
             assert re.search(rf"\$ .*\b{stem}\b|^(from|import) {stem}\b", text, re.MULTILINE), stem
