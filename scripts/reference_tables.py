@@ -21,8 +21,6 @@ TABLE = re.compile(
     r"(<!-- `make docs` fills this table of (\w+)\. -->\n\n)(.*?)(\n\n<!-- End of the table\. -->)",
     re.DOTALL,
 )
-LEFT_OUT = {("bench",), *(("bench", name) for name in bench_cli.PROGRAMS)}
-"""The benchmark has its own page. Its comparisons would replace this process."""
 
 
 def render() -> dict[Path, str]:
@@ -70,7 +68,7 @@ def helps(*command: str) -> Iterator[tuple[tuple[str, ...], str]]:
         text = _output(*command, "--help-all")
     subcommands = re.findall(r"^  (\S+)", text.partition("\nCommands:")[2], re.MULTILINE)
     for name in subcommands:
-        if (*command, name) not in LEFT_OUT:
+        if (*command, name) != ("bench",):  # The benchmark has its own page.
             yield from helps(*command, name)
     if not subcommands:
         yield command, text

@@ -1,4 +1,4 @@
-"""`ztransport bench grpc`: the CPU cost of a gRPC call, compared with grpc.aio and bare h2.
+"""The CPU cost of a gRPC call, compared with grpc.aio and bare h2.
 
 The lower bound is a Rust server on the `h2` crate alone; the first run builds it, which takes
 minutes. nghttp2's h2load sends empty unary calls over TLS, 64 in flight on 4 connections. The
@@ -244,7 +244,7 @@ def measure(harness: h2load.Harness) -> None:
 
 def main() -> None:
     """Run the comparison, or with `--serve` one of its servers."""
-    parser = h2load.parser("ztransport bench grpc", __doc__)
+    parser = h2load.parser("python -m comparisons.grpc_calls", __doc__)
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
     given = parser.parse_args()

@@ -13,14 +13,12 @@ import inspect
 import json
 import pkgutil
 import re
-import subprocess
 import typing
 from importlib import metadata
 from pathlib import Path
 
 import ztransport
 from tests.support import commands, reference
-from ztransport_bench.cli.commands import PROGRAMS
 
 FILE = Path(__file__).with_name("api.jsonl")
 
@@ -37,10 +35,6 @@ def help_of(command):
 
 
 def _output(*words):
-    if words[0] == "bench" and words[1] in PROGRAMS:  # These replace their process.
-        separators = ["--", "--"] if words[1] == "contenders" else []
-        program = [commands.EXECUTABLE, *words[:2], *separators, *words[2:]]
-        return subprocess.check_output(program, text=True)
     done = commands.ztransport(*words)
     done.check_returncode()
     return done.stdout

@@ -1,4 +1,4 @@
-"""`ztransport bench contenders`: measure ztransport and other systems, interleaved."""
+"""Measure ztransport and other systems, interleaved."""
 
 from __future__ import annotations
 
@@ -21,11 +21,12 @@ from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.progress import Progress
 from ztransport_bench.record import file
 
+PROGRAM = "python -m comparisons.contenders"
 ENVIRONMENT = Path("target/contenders")
 
 
 def _arguments(given: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="ztransport bench contenders", description=__doc__)
+    parser = argparse.ArgumentParser(prog=PROGRAM, description=__doc__)
     selection = parser.add_argument_group("what to compare")
     for flag, known, default in (
         ("--works", ALL_WORKS, plan.DEFAULT_WORKS),
@@ -139,7 +140,7 @@ def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
         "cells": rounds.stored(current),
         "cells_before": rounds.stored(earlier),
     }
-    command = ["ztransport", "bench", "contenders", *given]
+    command = [*PROGRAM.split(), *given]
     return record.create("contenders", command, seed, body, steal)
 
 
@@ -160,7 +161,7 @@ def main(given: list[str]) -> int:
         if options.record is not None:
             record.write(options.record, results)
     except (BenchError, OSError, ValueError) as error:
-        print(f"ztransport bench contenders: {error}", file=sys.stderr)
+        print(f"{PROGRAM}: {error}", file=sys.stderr)
         return 2
     return 0
 

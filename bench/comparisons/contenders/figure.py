@@ -1,4 +1,4 @@
-"""Draws the results of `bench contenders` as one picture; the arguments are RECORD and PICTURE.
+"""Draws the contenders' results as one picture; the arguments are RECORD and PICTURE.
 
 There is one panel for each workload, measured over TLS with client and server on separate cores. A
 bar is the median of the repetitions, and its whisker spans the lowest to the highest.

@@ -1,4 +1,4 @@
-"""Formats the results of `bench contenders` as Markdown tables."""
+"""Formats the contenders' results as Markdown tables."""
 
 from __future__ import annotations
 

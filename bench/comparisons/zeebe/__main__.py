@@ -1,4 +1,4 @@
-"""`ztransport bench zeebe`: measure a real Zeebe and ztransport interleaved."""
+"""Measure a real Zeebe and ztransport interleaved."""
 
 from __future__ import annotations
 
@@ -23,12 +23,13 @@ from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.progress import Progress
 from ztransport_bench.record import file
 
+PROGRAM = "python -m comparisons.zeebe"
 PAGE = Path("docs/benchmarks/comparisons.md")
 Samples = dict[Cell, list[Sample]]
 
 
 def _arguments(given: list[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="ztransport bench zeebe", description=__doc__)
+    parser = argparse.ArgumentParser(prog=PROGRAM, description=__doc__)
     selection = parser.add_argument_group("what to compare")
     selection.add_argument(
         "--works",
@@ -128,7 +129,7 @@ def _obtain(options: argparse.Namespace, given: list[str]) -> record.Record:
     seed = options.seed if options.seed is not None else secrets.randbits(32)
     steal = file.StealMeter()
     body = _measure(options, seed)
-    created = record.create("zeebe", ["ztransport", "bench", "zeebe", *given], seed, body, steal)
+    created = record.create("zeebe", [*PROGRAM.split(), *given], seed, body, steal)
     if options.record is not None:
         record.write(options.record, created)
     return created
@@ -149,7 +150,7 @@ def main(given: list[str]) -> int:
         if options.show is None:
             print(f"\nseed {results['seed']}, {time.monotonic() - begin:.0f} s")
     except (BenchError, OSError, ValueError) as error:
-        print(f"ztransport bench zeebe: {error}", file=sys.stderr)
+        print(f"{PROGRAM}: {error}", file=sys.stderr)
         return 2
     return 0
 

@@ -1,4 +1,4 @@
-//! A gRPC echo server on `h2`, tokio and rustls alone: the baseline of `ztransport bench grpc`.
+//! A gRPC echo server on `h2`, tokio and rustls alone: the baseline of `comparisons.grpc_calls`.
 //!
 //! `bare_h2 FOLDER` reads `chain.pem` and `key.pem` from the folder, and prints its address.
 

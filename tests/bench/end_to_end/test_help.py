@@ -2,11 +2,10 @@
 
 import dataclasses
 import re
-import sys
 
 import pytest
 
-from ztransport_bench.cli.commands import MISTAKE, PROGRAMS, main
+from ztransport_bench.cli.commands import MISTAKE, main
 from ztransport_bench.plan.planning import profile_of
 from ztransport_bench.plan.settings import Settings
 
@@ -25,23 +24,6 @@ def test_help_fits_two_screens_and_names_every_option(capsys, monkeypatch):
     assert len(text.splitlines()) <= 48
     assert max(map(len, text.splitlines())) <= 80
     assert set(re.findall(r"--[\w-]+", text)) >= FLAGS | {"--help-all"}
-
-
-def test_only_help_all_lists_the_maintainers_commands(capsys):
-    def commands(flag):
-        assert main([flag]) == 0
-        listed = capsys.readouterr().out.partition("Commands:")[2]
-        return set(re.findall(r"^  (\S+)", listed, re.MULTILINE))
-
-    assert commands("--help-all") - commands("--help") == set(PROGRAMS)
-
-
-def test_a_comparison_outside_a_checkout_says_where_it_runs(capsys, monkeypatch):
-    monkeypatch.setitem(sys.modules, "comparisons", None)
-    assert main(["grpc"]) == MISTAKE
-    assert (
-        "in a checkout of ztransport, run make compare NAME=grpc_calls" in capsys.readouterr().err
-    )
 
 
 def test_help_all_describes_every_option_under_a_heading(capsys, monkeypatch):

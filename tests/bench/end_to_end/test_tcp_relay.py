@@ -1,4 +1,4 @@
-"""The TCP relay that the wiretap, the handshake capture and fault-injection tests share."""
+"""The TCP relay that the handshake capture and the fault-injection tests share."""
 
 import socket
 import time
