@@ -21,6 +21,8 @@ else:
     }
 
     def __getattr__(name):
-        from ztransport._lazy import load  # The processes of baselines must not load ztransport.
+        from ztransport._base.lazy import (
+            load,  # The processes of baselines must not load ztransport.
+        )
 
         return load(globals(), _HOMES, name)

@@ -1,5 +1,5 @@
 """Marks the classes that the package exports."""
 
-from ztransport import _public
+from ztransport._base import public as _public
 
 public = _public.public("ztransport_bench")

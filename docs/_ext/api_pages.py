@@ -12,7 +12,8 @@ from sphinx.util.docutils import SphinxDirective
 from sphinx.util.typing import stringify_annotation
 
 import ztransport
-from ztransport import _errors, _public
+from ztransport import _errors
+from ztransport._base import public
 
 
 def _abbreviated(signature: str) -> str:
@@ -89,9 +90,9 @@ def setup(app: Sphinx) -> None:
     for kind in vars(_errors).values():
         if isinstance(kind, type) and issubclass(kind, ztransport.Error):
             kind.__module__ = _errors.__name__
-    for thing, module in _public.DEFINED_IN.items():
+    for thing, module in public.DEFINED_IN.items():
         thing.__module__ = module
-    _public.public = lambda _: lambda thing: thing  # for the modules that load later
+    public.public = lambda _: lambda thing: thing  # for the modules that load later
     app.connect("autodoc-process-signature", _abbreviate_signature)
     app.connect("autodoc-process-docstring", _convert_sections)
     app.connect("autodoc-process-docstring", _quote_code)

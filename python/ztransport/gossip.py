@@ -22,10 +22,10 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Final, Literal, NamedTuple, TypeAlias, TypeVar, final
 
 from ztransport import _ztransport
+from ztransport._base.native_dataclass import adopt
 from ztransport._cluster.base import encoded, key_bytes
 from ztransport._cluster.views import MemberState
 from ztransport._errors import ConfigurationError
-from ztransport._native_dataclass import adopt
 from ztransport.config import check_range
 
 Kind = Literal["sealed", "hello", "hello_reply"]

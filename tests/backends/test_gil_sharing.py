@@ -16,7 +16,7 @@ from tests.support.threads import IS_FREE_THREADED
 from tests.support.waiting import HANG_SECONDS
 from ztransport._backends import gil, resolver
 from ztransport._backends.resolver import is_defined_in
-from ztransport._core import watcher
+from ztransport._tls import watcher
 
 pytestmark = pytest.mark.skipif(IS_FREE_THREADED, reason="there is no GIL")
 

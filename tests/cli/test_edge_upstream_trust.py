@@ -13,7 +13,7 @@ from tests.support.backends import TrioBackend, open_node
 from tests.support.key_stores import store_of
 from tests.support.tls import LOOPBACK, config
 from ztransport import certs
-from ztransport._core.tls_reload import Rotation
+from ztransport._tls.reloading import Rotation
 from ztransport.cli._edge_upstream import UPSTREAM, upstream_arguments
 from ztransport.cli._node import node_arguments, node_table
 from ztransport.cli._settings import Settings

@@ -10,12 +10,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 import ztransport as zt
 from tests.support.commands import ztransport
-from ztransport import _users
 from ztransport._formats import files as _files
-from ztransport._formats.yaml import read_yaml
-from ztransport._security import read_password
+from ztransport._tls.settings import read_password
+from ztransport._zeebe.yaml import read_yaml
 from ztransport.cli import members
-from ztransport.edge import Access
+from ztransport.edge import Access, _users
 from ztransport.edge._access import interceptor
 from ztransport.edge.audit import AuditLog
 from ztransport.edge.audit._signed_log import SigningKey, VerifierKey
@@ -24,7 +23,7 @@ from ztransport.edge.tokens import Tokens
 HASH = argon2.PasswordHasher(1, 8, 1).hash("pw")
 KEY = SigningKey("edge", Ed25519PrivateKey.generate())
 READERS = {
-    "users": (_users.read, f"ada:{HASH}\nzoë:{HASH}\n", {"ada": HASH, "zoë": HASH}),
+    "users": (_users.read, f"ada:{HASH}\nzoë:{HASH}\n", {"ada": (HASH,), "zoë": (HASH,)}),
     "rules": (
         interceptor.read,
         '[[allow]]\ncallers = "zoë"\ncalls = "*"\n',

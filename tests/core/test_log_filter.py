@@ -8,7 +8,7 @@ import pytest
 
 import ztransport
 from tests.support.backends import every_backend, pair
-from ztransport._log_filter import LOGGERS, MESSAGE_CHARACTERS_MAX
+from ztransport._base.log_filter import LOGGERS, MESSAGE_CHARACTERS_MAX
 
 FORGED = "2030-01-01 INFO forged"
 

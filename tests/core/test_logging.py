@@ -13,7 +13,7 @@ import trio
 import ztransport
 from tests.support.addresses import own_loopback
 from tests.support.backends import Backend, TrioBackend, every_backend, open_node, pair
-from ztransport._log import CLOSED, KINDS_MAX, Log
+from ztransport._base.log import CLOSED, KINDS_MAX, Log
 
 
 class ManualTimer:

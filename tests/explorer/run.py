@@ -18,7 +18,7 @@ import ztransport as zt
 from tests.explorer.backends import BACKENDS
 from tests.explorer.ledger import Ledger, Tolerance
 from tests.support.addresses import own_loopback
-from ztransport._log import Log
+from ztransport._base.log import Log
 
 LONG_SECONDS = 600
 """The length of every timeout that a run must not reach. Waiting for one is reported as a hang."""

@@ -19,7 +19,8 @@ import pytest
 import ztransport
 import ztransport.sync
 from tests.support import tree
-from ztransport import _public, _ztransport
+from ztransport import _ztransport
+from ztransport._base.public import DEFINED_IN
 
 PUBLIC_MODULES = ["", ".sync", ".broker", ".certs", ".gateway", ".gossip", ".statistics", ".topics"]
 
@@ -83,7 +84,7 @@ def fields_of(cls):
     Python keeps no docstring for these at run time; the site and editors read it from the source.
     """
     module = "ztransport._errors" if cls.__module__ == "ztransport" else cls.__module__
-    module = _public.DEFINED_IN.get(cls, module)
+    module = DEFINED_IN.get(cls, module)
     body = class_definitions(module)[cls.__name__].body
     constructors = [node.body for node in body if getattr(node, "name", None) == "__init__"]
     for block in (body, *constructors):

@@ -80,3 +80,13 @@ def test_python_modules_have_no_import_cycle_even_for_annotations(folder):
     graph = python_imports(tree.ROOT / folder)
     assert any(graph.values())
     graphlib.TopologicalSorter(graph).prepare()
+
+
+def test_the_architectures_tree_names_every_entry_at_the_top_of_the_package():
+    page = (tree.ROOT / "docs/internals/architecture.md").read_text()
+    drawn = page.partition("python/ztransport/\n")[2].partition("\nrust/\n")[0]
+    named = set(re.findall(r"\w+(?:/|\.pyi?\b)", drawn))
+    package = tree.ROOT / "python/ztransport"
+    folders = {f"{path.parent.name}/" for path in package.glob("*/__init__.py")}
+    modules = {path.name for path in package.glob("*.py*") if not path.name.startswith("__")}
+    assert named == folders | modules

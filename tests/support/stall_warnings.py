@@ -8,7 +8,7 @@ import logging
 
 import pytest
 
-from ztransport._log import BLOCKED, SLOW
+from ztransport._base.log import BLOCKED, SLOW
 
 
 def _is_kept(record):

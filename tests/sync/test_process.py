@@ -404,7 +404,7 @@ def test_callers_get_an_error_when_the_loop_dies_and_can_open_another_node(run, 
 
 
 SLOW_THREAD_START = """
-from ztransport import _interpreter
+from ztransport._base import interpreter
 from ztransport._backends.threads import start_thread
 
 def start_late(thread, start=threading.Thread.start):
@@ -413,7 +413,7 @@ def start_late(thread, start=threading.Thread.start):
     print("started", flush=True)
 
 threading.Thread.start = start_late
-_interpreter.BARE_THREADS_SECONDS = 3_600
+interpreter.BARE_THREADS_SECONDS = 3_600
 """
 
 

@@ -12,7 +12,7 @@ import ztransport.sync as zt
 from tests.support.backends import HANG_SECONDS
 from tests.support.blocking import connected, logging_to
 from tests.support.waiting import block_until
-from ztransport._log_filter import LOGGERS
+from ztransport._base.log_filter import LOGGERS
 
 
 def finalize_in_loop(node, finalizer):

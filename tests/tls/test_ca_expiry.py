@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.backends import TrioBackend, open_node
 from tests.support.pki import YEAR, Issued
-from ztransport._core.expiry import Notices
+from ztransport._tls.expiry import Notices
 from ztransport.metrics import Collector
 
 

@@ -12,7 +12,7 @@ import ztransport as zt
 from tests.support.backends import BACKENDS, Backend, every_backend
 from tests.support.refusal_rows import rows
 from tests.support.refusals import Certificates, Row, View, refused_peers
-from ztransport._log import Log
+from ztransport._base.log import Log
 
 
 @pytest.fixture(scope="module")

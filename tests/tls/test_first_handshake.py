@@ -48,7 +48,7 @@ def test_a_mock_clock_gets_no_idle_time_from_seeding(seeders):
 
 FORKS = """
 import os, signal, threading, time
-from ztransport._core.tls_reload import _seed_random
+from ztransport._tls.reloading import _seed_random
 
 for generation in range(3):
     signal.alarm(20)

@@ -20,7 +20,7 @@ import ztransport as zt
 from tests.support.key_formats.forms import PASSWORD, Pair, pair, sealed_by_pbes2
 from tests.support.openssl import needs_openssl, openssl
 from ztransport import certs
-from ztransport._security import read_password
+from ztransport._tls.settings import read_password
 
 
 @pytest.fixture(scope="module")

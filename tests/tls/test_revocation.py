@@ -12,7 +12,7 @@ from tests.support.backends import CLUSTER, TrioBackend, every_backend, open_nod
 from tests.support.openssl import needs_openssl, shell
 from tests.support.tls import LOOPBACK, config
 from tests.support.waiting import until
-from ztransport._core.expiry import Notices
+from ztransport._tls.expiry import Notices
 from ztransport.certs import create_authority
 from ztransport.metrics import Collector
 

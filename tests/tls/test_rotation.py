@@ -20,8 +20,8 @@ from tests.support.mount import issue as issue_for_member
 from tests.support.pki import Issued
 from tests.support.waiting import until
 from ztransport._backends.base import running
-from ztransport._core import tls_reload
-from ztransport._core.tls_reload import Rotation
+from ztransport._tls import reloading
+from ztransport._tls.reloading import Rotation
 from ztransport.certs import Authority, Leaf, create_authority
 
 LOOPBACK = ["127.0.0.1", "localhost"]
@@ -312,7 +312,7 @@ async def test_a_failed_load_is_repeated_only_if_it_may_succeed_with_the_same_fi
         chain.write_bytes(Issued("leaf", root, key=own.key, age=-1).pem)
     else:
         chain.write_bytes(Issued("leaf", root).pem)
-    monkeypatch.setattr(tls_reload, "RETRY_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(reloading, "RETRY_INTERVAL_SECONDS", 0)
     async with open_node(TrioBackend()) as node:
         with pytest.raises(ztransport.ConfigurationError):
             await rotation.reload(rotation.load, node._loader, None)
@@ -336,7 +336,7 @@ async def test_a_function_that_has_written_an_invalid_file_is_called_again(
 
     rotation = Rotation(ztransport.TLSConfig(trust=(fetch_trust,)))
     rotation.material = rotation.load()
-    monkeypatch.setattr(tls_reload, "RETRY_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(reloading, "RETRY_INTERVAL_SECONDS", 0)
     async with open_node(TrioBackend()) as node:
         with pytest.raises(ztransport.ConfigurationError):
             await rotation.reload(rotation.load, node._loader, None)
@@ -426,7 +426,7 @@ async def test_a_failed_reload_is_retried_after_ten_seconds_although_no_file_has
         raise ztransport.ConfigurationError("the certificate is not valid yet")
 
     clock = SimpleNamespace(monotonic=lambda: now)
-    monkeypatch.setattr(tls_reload, "time", clock)
+    monkeypatch.setattr(reloading, "time", clock)
     (trust := tmp_path / "trust").write_bytes(authority.certificate_pem)
     rotation, now = Rotation(ztransport.TLSConfig(trust=(trust,))), 100
     with pytest.raises(ztransport.ConfigurationError):

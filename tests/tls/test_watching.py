@@ -7,8 +7,8 @@ import pytest
 import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.waiting import until
-from ztransport._core.expiry import Expiry, Notices
-from ztransport._core.watcher import Stamp, Watcher
+from ztransport._tls.expiry import Expiry, Notices
+from ztransport._tls.watcher import Stamp, Watcher
 from ztransport.metrics import Collector
 
 DAY = 86_400

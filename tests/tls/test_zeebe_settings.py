@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives import serialization as pem
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 import ztransport as zt
-from ztransport._formats.spring import variable
-from ztransport._zeebe_settings import Role
+from ztransport._zeebe.settings import Role
+from ztransport._zeebe.spring import variable
 from ztransport.certs import Authority
 
 BROKER = "ZEEBE_BROKER_NETWORK_SECURITY_"

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
-    from ztransport._log import Log
+    from ztransport._base.log import Log
     from ztransport._ztransport import Engine, Waiter, Worker
     from ztransport.config import IdleStrategy
 

@@ -16,12 +16,12 @@ from weakref import WeakSet
 
 from ztransport._backends.resolver import engine_form
 from ztransport._backends.udp import host_port
+from ztransport._base.public import public
 from ztransport._cluster.report import Report
 from ztransport._cluster.views import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport._core.node import Node
 from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
-from ztransport._public import public
 from ztransport._ztransport import Notifier
 
 LEAVE_TIMEOUT_SECONDS: Final = 5.0

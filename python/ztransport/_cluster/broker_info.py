@@ -8,8 +8,8 @@ from types import MappingProxyType
 from typing import Final, Literal
 
 from ztransport import _ztransport
+from ztransport._base.public import public
 from ztransport._errors import ProtocolError
-from ztransport._public import public
 
 BROKER_INFO: Final = "brokerInfo"
 """The name of the member property in which a Zeebe broker publishes its `BrokerInfo`."""

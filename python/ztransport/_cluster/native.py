@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Any, Final, Literal
 
 from ztransport._backends import resolver
+from ztransport._base.public import public
 from ztransport._cluster import base
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS, Cluster, KeyRotation
 from ztransport._cluster.report import EPOCHS
@@ -19,7 +20,6 @@ from ztransport._core.node import Node
 from ztransport._core.shutdown import wait_drain_over
 from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
-from ztransport._public import public
 from ztransport._ztransport import Membership
 from ztransport.config import (
     DAY_MS,

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final, Literal
 
+from ztransport._base.public import public
 from ztransport._cluster.broker_info import BrokerInfo, broker_info
-from ztransport._public import public
 
 MemberState = Literal["alive", "suspect", "dead", "left"]
 """A member's state. ``alive`` and ``suspect`` count as present."""

@@ -1,6 +1,6 @@
 """The reply of a gRPC server."""
 
-from ztransport._public import public
+from ztransport._base.public import public
 
 
 @public("ztransport")

@@ -17,7 +17,7 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ztransport._types import Metadata, Payload
+    from ztransport._base.types import Metadata, Payload
 
 
 class MockClockPeer(Peer):

@@ -9,14 +9,14 @@ from functools import partial
 from types import TracebackType
 from typing import Any, ClassVar, Self, TypeAlias
 
-from ztransport import _security
 from ztransport._backends import base
+from ztransport._base.public import public
+from ztransport._base.types import Metadata, Payload
 from ztransport._buffers import CONTAINERS, listed
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error, calls_handlers
-from ztransport._public import public
-from ztransport._types import Metadata, Payload
+from ztransport._tls import settings
 from ztransport._ztransport import PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 
@@ -354,13 +354,13 @@ class Peer(PeerHandle):
         return self._local_address
 
     @property
-    def tls(self) -> _security.TLSSession | None:
+    def tls(self) -> settings.TLSSession | None:
         """The negotiated TLS session; `None` in plaintext or before the first connection."""
         facts = self._tls()
-        return None if facts is None else _security.session(facts)
+        return None if facts is None else settings.session(facts)
 
     @property
-    def identity(self) -> _security.Identity | None:
+    def identity(self) -> settings.Identity | None:
         """The names in the peer's verified certificate; `None` if it presented none."""
         tls = self.tls
         return None if tls is None else tls.identity

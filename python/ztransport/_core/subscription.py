@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from types import NoneType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
+from ztransport._base.public import public
 from ztransport._core.readers import Reader, Readers, ReadingLoop
-from ztransport._public import public
 from ztransport._ztransport import Inbox, Message
 
 if TYPE_CHECKING:

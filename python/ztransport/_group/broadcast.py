@@ -17,9 +17,9 @@ from ztransport.config import COUNT_MAX, REQUEST_TIMEOUT_SECONDS, check_range, c
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from ztransport._base.types import Metadata, Payload
     from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
-    from ztransport._types import Metadata, Payload
 
 
 async def _wait_for_dial(call: Call, replica: Replica) -> None:

@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import Self
 
+    from ztransport._base.types import Metadata, Payload
     from ztransport._core.peer import Peer
     from ztransport._core.stream import Stream
     from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
     from ztransport._group.retries import Cost
-    from ztransport._types import Metadata, Payload
     from ztransport._ztransport import Waiter
 
 ATTEMPTS_MIN: Final = 3

@@ -9,6 +9,8 @@ from types import TracebackType
 from typing import ClassVar, Final, Self, get_args
 
 from ztransport._backends import base
+from ztransport._base.public import public
+from ztransport._base.types import Metadata, Payload
 from ztransport._cluster.base import Cluster
 from ztransport._cluster.views import Member
 from ztransport._core.node import Node
@@ -28,8 +30,6 @@ from ztransport._group.rerouting import Rerouter
 from ztransport._group.sending import send_to_one, send_to_rest
 from ztransport._group.sources import first_dials, source_of
 from ztransport._group.statistics import GroupPeerStatistics
-from ztransport._public import public
-from ztransport._types import Metadata, Payload
 from ztransport._ztransport import Tally, Waiter
 from ztransport.config import (
     DRAIN_TIMEOUT_SECONDS,

@@ -11,9 +11,9 @@ from ztransport._group.balancer import FAILURES_MAX
 from ztransport._ztransport import Notifier
 
 if TYPE_CHECKING:
+    from ztransport._base.types import Metadata
     from ztransport._core.node import Node
     from ztransport._core.peer import Peer
-    from ztransport._types import Metadata
     from ztransport._ztransport import Waiter
 
 Health = Literal["serving", "not serving", "unavailable", "stalled", "silent"]

@@ -19,10 +19,10 @@ from ztransport._ztransport import Notifier
 if TYPE_CHECKING:
     from typing import TypeAlias
 
+    from ztransport._base.types import Metadata, Payload
     from ztransport._core.peer import Peer
     from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
-    from ztransport._types import Metadata, Payload
     from ztransport._ztransport import Waiter
 
     Attempt: TypeAlias = tuple[

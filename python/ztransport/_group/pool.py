@@ -25,10 +25,10 @@ from ztransport._ztransport import CallCounts, Notifier
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
 
+    from ztransport._base.types import Metadata
     from ztransport._core.node import Node
     from ztransport._core.peer import Peer
     from ztransport._group.replica import Target
-    from ztransport._types import Metadata
     from ztransport._ztransport import Tally
     from ztransport.config import GroupProtocol
 

@@ -17,9 +17,9 @@ from ztransport._group.calls import report_cancellation
 from ztransport._ztransport import PeerHandle
 
 if TYPE_CHECKING:
+    from ztransport._base.types import Metadata, Payload
     from ztransport._group.calls import Call
     from ztransport._group.replica import Replica
-    from ztransport._types import Metadata, Payload
     from ztransport._ztransport import Tally
 
 CREDIT_WAIT_SECONDS: Final = 0.1

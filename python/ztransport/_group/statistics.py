@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from ztransport._public import public
+from ztransport._base.public import public
 
 
 @public("ztransport")

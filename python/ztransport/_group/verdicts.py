@@ -28,8 +28,8 @@ from ztransport._group.replica import Replica, described
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from ztransport._base.log import Log
     from ztransport._core.node import Node
-    from ztransport._log import Log
     from ztransport._ztransport import Notifier
 
 PEER_FAILURES: Final = (ConnectionLost, DeadlineExceeded, HandlerFailure, Overloaded, ShuttingDown)

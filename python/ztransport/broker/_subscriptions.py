@@ -6,11 +6,11 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 import ztransport as zt
+from ztransport._base.words import counted
 from ztransport._broker import hooks, wire
 from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
 from ztransport._broker.layouts import Layouts
-from ztransport._words import counted
 from ztransport.broker._delivery import Sender, stopping
 from ztransport.broker._misrouting import Misrouting
 from ztransport.topics import Topics, partition_of

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from ztransport._core.admission import is_command
 from ztransport._errors import ConfigurationError
+from ztransport._tls.admission import is_command
 from ztransport.cli import _run, _zeebe
 from ztransport.cli._help import GroupedCommand
 from ztransport.cli._settings import Settings
@@ -24,7 +24,7 @@ from ztransport.cli._workers import WORKERS, fork_workers
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
-    from ztransport._zeebe_settings import Role
+    from ztransport._zeebe.settings import Role
     from ztransport.cli._settings import Setting
 
 HELP: Final = """

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import ztransport as zt
-from ztransport._security import read_password
+from ztransport._tls.settings import read_password
 from ztransport._ztransport import Material
 from ztransport.cli._settings import Setting, under
 from ztransport.cli._unused_tls import IDENTITIES

@@ -10,7 +10,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 import ztransport as zt
-from ztransport import _security, config
+from ztransport import config
+from ztransport._tls.settings import ClientAuth, Profile, is_pem
 from ztransport.cli._settings import Setting, under
 from ztransport.cli._values import (
     BYTES,
@@ -66,7 +67,7 @@ TLS: Final = under(
     ),
     Setting(
         "client_auth",
-        choice(*get_args(_security.ClientAuth)),
+        choice(*get_args(ClientAuth)),
         "Whether clients need a certificate.",
         "none",
     ),
@@ -102,7 +103,7 @@ TLS: Final = under(
     ),
     Setting(
         "profile",
-        choice(*get_args(_security.Profile)),
+        choice(*get_args(Profile)),
         "The set of rules that certificates must meet.",
         "standard",
     ),
@@ -238,7 +239,7 @@ def _tls(settings: Settings, *, listens: bool) -> zt.TLSConfig | None:
     for setting in TLS:
         if setting.kind is PAIR:
             fields[setting.field] = mapping(settings, setting.name)
-        elif setting.kind is FILE and _security.is_pem(settings[setting.name]):
+        elif setting.kind is FILE and is_pem(settings[setting.name]):
             fields[setting.name] = fields.pop(setting.field)
     return zt.TLSConfig(**fields)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import typer
 
 import ztransport as zt
-from ztransport._checks import MissingExtra
+from ztransport._base.checks import MissingExtra
 from ztransport._errors import redacted
 from ztransport.cli._terminal import printable
 

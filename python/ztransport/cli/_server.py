@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from ztransport import serving
-from ztransport._log import PAUSED
+from ztransport._base.log import PAUSED
 from ztransport.cli._node import node_arguments
 from ztransport.cli._service import Service
 from ztransport.cli._settings import Setting, under

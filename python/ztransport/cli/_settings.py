@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import typer
 
 from ztransport._backends import safe_mode
-from ztransport._checks import as_text
+from ztransport._base.checks import as_text
 from ztransport._errors import ConfigurationError, redacted
 from ztransport._formats.files import check_path, read_text, read_toml
 from ztransport._formats.quantities import toml_float
-from ztransport._security import is_pem
-from ztransport._zeebe_settings import FALSEHOODS
+from ztransport._tls.settings import is_pem
+from ztransport._zeebe.settings import FALSEHOODS
 from ztransport.cli import _values
 
 if TYPE_CHECKING:

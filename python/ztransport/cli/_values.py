@@ -7,7 +7,7 @@ from fractions import Fraction
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ztransport._formats import addresses, quantities
-from ztransport._zeebe_settings import FALSEHOODS, TRUTHS
+from ztransport._zeebe.settings import FALSEHOODS, TRUTHS
 from ztransport.config import COUNT_MAX
 
 if TYPE_CHECKING:

@@ -6,12 +6,12 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import ConfigurationError
-from ztransport._zeebe_settings import ZeebeConfig
+from ztransport._zeebe.settings import ZeebeConfig
 from ztransport.cli._node import TLS
 from ztransport.cli._settings import SECTIONS
 
 if TYPE_CHECKING:
-    from ztransport._zeebe_settings import Role
+    from ztransport._zeebe.settings import Role
     from ztransport.cli._settings import Settings
 
 HELP: Final = """

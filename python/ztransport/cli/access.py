@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, get_args
 
 import typer
 
-from ztransport._checks import check_given
+from ztransport._base.checks import check_given
 from ztransport._errors import ConfigurationError
 from ztransport.cli._run import FAILED
 from ztransport.cli._terminal import printable

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ztransport._base.words import counted
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import check_path
-from ztransport._words import counted
 from ztransport.cli._terminal import printable
 
 if TYPE_CHECKING:

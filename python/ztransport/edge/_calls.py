@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
 import ztransport as zt
+from ztransport._base.public import public
 from ztransport._errors import Rejected
-from ztransport._public import public
 
 CallerKind = Literal["client", "user", "anonymous"]
 """Whether the caller is a program, a person, or unknown."""

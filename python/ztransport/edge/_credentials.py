@@ -13,9 +13,9 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 import trio
 
+from ztransport._base.public import public
 from ztransport._errors import ConfigurationError, Rejected, error_reply
-from ztransport._public import public
-from ztransport._security import Identity
+from ztransport._tls.settings import Identity
 from ztransport.edge._calls import Caller
 from ztransport.grpc import Status
 

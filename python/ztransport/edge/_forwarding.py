@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     import ztransport as zt
-    from ztransport._types import Metadata
+    from ztransport._base.types import Metadata
     from ztransport.edge._calls import Call
 
 Choice = TypeVar("Choice")

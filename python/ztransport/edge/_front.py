@@ -15,7 +15,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport._errors import error_reply
-from ztransport._security import for_checked_names
+from ztransport._tls.settings import for_checked_names
 from ztransport.edge import _watched, zeebe
 from ztransport.edge._access.interceptor import Access
 from ztransport.edge._calls import Call, Interceptor, Proceed, PublicCaller, chained

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats.files import read_text
 from ztransport._formats.updates import warn_if_readable
-from ztransport._security import read_password
+from ztransport._tls.settings import read_password
 from ztransport.edge._watched import Watched
 from ztransport.grpc import Status
 

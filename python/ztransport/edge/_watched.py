@@ -15,7 +15,7 @@ from weakref import WeakSet
 
 import trio
 
-from ztransport._core.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Stamps, Watcher, stamps, until
+from ztransport._tls.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Stamps, Watcher, stamps, until
 
 LOOK_SECONDS: Final = 0.25
 """Minimum interval between two checks of a file's metadata."""

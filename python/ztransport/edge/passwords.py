@@ -17,10 +17,10 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from ztransport import _users
 from ztransport._backends.trio_threads import Threads
 from ztransport._errors import error_reply
 from ztransport._formats.files import check_path
+from ztransport.edge import _users
 from ztransport.edge._calls import Caller, Source
 from ztransport.edge._watched import Watched
 from ztransport.edge.authentication import Proven, Remembered, Shown, refused
@@ -175,7 +175,7 @@ class Passwords(Basic):
         self._is_hashing_decoy = False
         self._hasher = _users.hasher()
         self._paths = list(dict.fromkeys(map(Path, (path, *more))))
-        self._watched_files = [Watched(file, _users._read_all) for file in self._paths]
+        self._watched_files = [Watched(file, _users.read) for file in self._paths]
         self._merge()
 
     async def check(self) -> None:

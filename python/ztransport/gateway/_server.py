@@ -14,13 +14,13 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
+from ztransport._base.public import public
 from ztransport._broker import lane_wire, layouts, refusals, wire
 from ztransport._broker.delegation import Delegation
 from ztransport._broker.departures import Departures
 from ztransport._core import progress
 from ztransport._core.redial import Backoff
-from ztransport._public import public
-from ztransport._security import TLSConfig, for_both_sides
+from ztransport._tls.settings import TLSConfig, for_both_sides
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.gateway._lanes import GatewayLanes
 from ztransport.gateway._names import Names

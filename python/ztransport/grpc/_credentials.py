@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+from ztransport._base.public import public
 from ztransport._errors import ConfigurationError
-from ztransport._public import public
-from ztransport._security import TLSConfig
+from ztransport._tls.settings import TLSConfig
 
 
 @dataclass(frozen=True, kw_only=True)

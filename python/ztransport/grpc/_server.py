@@ -14,7 +14,7 @@ import sniffio
 from ztransport._core import health
 from ztransport._core.node import Node, open_node
 from ztransport._errors import ConfigurationError, NotSupported
-from ztransport._security import TLSConfig
+from ztransport._tls.settings import TLSConfig
 from ztransport._ztransport import Listener
 from ztransport.config import IdleStrategy, check_seconds, check_text
 from ztransport.grpc import _ports

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from ztransport._public import public
+from ztransport._base.public import public
 from ztransport._ztransport import grpc_status
 
 

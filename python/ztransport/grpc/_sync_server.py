@@ -23,7 +23,7 @@ import grpc
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError, Error, UsedAfterFork, calls_handlers, error_reply
-from ztransport._security import TLSConfig
+from ztransport._tls.settings import TLSConfig
 from ztransport._ztransport import Message, Notifier
 from ztransport.config import check_seconds
 from ztransport.grpc import _context, _interceptors

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import islice
 from typing import Self
 
-from ztransport._public import public
+from ztransport._base.public import public
 from ztransport.pubsub._deliveries import Delivery, Receipt, check_count
 from ztransport.pubsub._read_ahead import ReadAhead
 from ztransport.sync._loop import acquire

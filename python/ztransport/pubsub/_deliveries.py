@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
 import ztransport as zt
-from ztransport._public import public
+from ztransport._base.public import public
 from ztransport.pubsub._cursor import Cursor
 from ztransport.pubsub._reader import Reader
 

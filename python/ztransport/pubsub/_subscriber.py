@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, Self
 
 import ztransport as zt
-from ztransport._public import public
+from ztransport._base.public import public
 from ztransport.pubsub._deliveries import Delivery, Outstanding, check_count
 from ztransport.pubsub._merge import Merge
 

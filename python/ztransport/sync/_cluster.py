@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TypeVar
 
+from ztransport._base.public import public
 from ztransport._cluster import base, native
 from ztransport._cluster.base import LEAVE_TIMEOUT_SECONDS
 from ztransport._cluster.native import ClusterProtocol, Sealing, Transport
 from ztransport._cluster.views import ClusterStatistics, Member, MemberEvent, RotationProgress
-from ztransport._public import public
 from ztransport.config import ClusterSettings
 from ztransport.sync._loop import BackgroundLoop
 from ztransport.sync._node import Node

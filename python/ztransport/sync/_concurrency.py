@@ -12,7 +12,7 @@ from ztransport._backends.threads import start_thread
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ztransport._security import TLSConfig
+    from ztransport._tls.settings import TLSConfig
 
 Item = TypeVar("Item")
 

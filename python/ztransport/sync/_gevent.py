@@ -28,7 +28,7 @@ import gevent.hub
 import gevent.monkey
 import gevent.socket
 
-from ztransport._security import TLSConfig
+from ztransport._tls.settings import TLSConfig
 from ztransport.sync._concurrency import Concurrency
 
 if TYPE_CHECKING:

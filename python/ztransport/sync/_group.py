@@ -8,6 +8,8 @@ from functools import partial
 from typing import Any
 
 import ztransport as awaited
+from ztransport._base.public import public
+from ztransport._base.types import Metadata, Payload
 from ztransport._cluster.views import Member
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
@@ -17,8 +19,6 @@ from ztransport._group.chosen import chosen_peer, unwrapped
 from ztransport._group.group import FOR_OPENING, check_node, key_bytes
 from ztransport._group.sending import send_to_rest
 from ztransport._group.statistics import GroupPeerStatistics
-from ztransport._public import public
-from ztransport._types import Metadata, Payload
 from ztransport._ztransport import Tally
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, GroupProtocol, check_seconds
 from ztransport.sync._cluster import Cluster

@@ -15,14 +15,14 @@ import traceback
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from ztransport import _log_filter
+from ztransport._base import log_filter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from ztransport.sync._concurrency import Concurrency, Queue
 
-LOGGERS: Final = (*_log_filter.LOGGERS, "asyncio")
+LOGGERS: Final = (*log_filter.LOGGERS, "asyncio")
 """The loggers that may be used in the background loop's thread."""
 
 RECORDS_MAX: Final = 10_000

@@ -9,12 +9,12 @@ from types import BuiltinMethodType
 from typing import Any
 
 import ztransport as awaited
+from ztransport._base.public import public
+from ztransport._base.types import Metadata, Payload
 from ztransport._buffers import listed
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
-from ztransport._public import public
-from ztransport._security import Identity, TLSSession
-from ztransport._types import Metadata, Payload
+from ztransport._tls.settings import Identity, TLSSession
 from ztransport._ztransport import Engine, PeerHandle
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 from ztransport.statistics import PeerStatistics

@@ -18,11 +18,11 @@ from contextlib import nullcontext, suppress
 from typing import Any, Final, Self, TypeVar, overload
 
 import ztransport as awaited
+from ztransport._base.types import Metadata, Payload
 from ztransport._buffers import listed
 from ztransport._core import parts as _parts
 from ztransport._core.parts import PARTS_BYTES_MAX, Unit
 from ztransport._errors import Closed, DeadlineExceeded, Error, LimitExceeded, WouldBlock
-from ztransport._types import Metadata, Payload
 from ztransport._ztransport import StreamCore
 from ztransport.config import check_seconds
 from ztransport.sync._loop import BackgroundLoop, OwnTimeout, expired, time_left

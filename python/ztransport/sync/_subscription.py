@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, Generic, Self, TypeVar
 
 import ztransport as awaited
+from ztransport._base.public import public
 from ztransport._core.readers import Reader, ReadingLoop
-from ztransport._public import public
 from ztransport._ztransport import Inbox
 from ztransport.sync._callers import has_ended
 from ztransport.sync._loop import BackgroundLoop

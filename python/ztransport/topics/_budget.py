@@ -11,9 +11,9 @@ from itertools import accumulate
 from typing import Final
 
 import ztransport as zt
+from ztransport._base.words import counted
 from ztransport._broker import refusals
 from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
-from ztransport._words import counted
 from ztransport.topics._commits import Commits
 from ztransport.topics._log import Log, Topic
 from ztransport.topics._rules import Rules, next_search

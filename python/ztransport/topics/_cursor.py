@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 
 import ztransport as zt
-from ztransport._public import public
+from ztransport._base.public import public
 
 
 @public("ztransport.topics")

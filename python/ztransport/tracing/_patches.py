@@ -17,6 +17,8 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanKind, Tracer, TracerProvider
 
 import ztransport
+from ztransport._base.public import public
+from ztransport._base.types import Metadata, Payload
 from ztransport._broker import lane_wire
 from ztransport._buffers import is_buffer
 from ztransport._core.node import Node
@@ -25,8 +27,6 @@ from ztransport._core.peer import InSpan, Peer
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error, calls_handlers
 from ztransport._group.group import Group
-from ztransport._public import public
-from ztransport._types import Metadata, Payload
 from ztransport._ztransport import InThread, Message
 from ztransport.pubsub._lanes.calls import Publish
 from ztransport.pubsub._lanes.groups import GroupPublish

@@ -13,10 +13,10 @@ from weakref import WeakValueDictionary
 from opentelemetry import context, trace
 from opentelemetry.trace import Span
 
+from ztransport._base.types import Payload
 from ztransport._core.opening import Opening
 from ztransport._core.stream import Stream
 from ztransport._errors import Error, HandlerFailure, error_reply
-from ztransport._types import Payload
 from ztransport._ztransport import Engine, Message, Reply, StreamCore
 from ztransport.grpc._status import Status
 from ztransport.tracing import _conventions

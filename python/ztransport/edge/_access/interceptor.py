@@ -22,10 +22,10 @@ from pathlib import Path
 from typing import Any
 
 import ztransport as zt
-from ztransport._checks import check_flag
+from ztransport._base.checks import check_flag
+from ztransport._base.public import public
 from ztransport._errors import error_reply
 from ztransport._formats.files import check_path
-from ztransport._public import public
 from ztransport.edge import zeebe
 from ztransport.edge._access import origins
 from ztransport.edge._access.grants import RESOURCE_LENGTH_MAX, Table

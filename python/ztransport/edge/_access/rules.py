@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, Final, get_args
 
 import ztransport as zt
-from ztransport._checks import as_names, as_text, check_flag, check_given
+from ztransport._base.checks import as_names, as_text, check_flag, check_given
+from ztransport._base.public import public
 from ztransport._formats.files import TABLE_BYTES_MAX, read_toml
-from ztransport._public import public
 from ztransport.config import check_choice
 from ztransport.edge import zeebe
 from ztransport.edge._calls import ANONYMOUS, Caller, PublicCaller, Source

@@ -35,11 +35,11 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
+from ztransport._base.public import public
+from ztransport._base.types import Metadata
 from ztransport._cluster.base import Cluster
 from ztransport._errors import error_reply
-from ztransport._public import public
-from ztransport._security import TLSConfig, for_both_sides
-from ztransport._types import Metadata
+from ztransport._tls.settings import TLSConfig, for_both_sides
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.edge import zeebe
 from ztransport.edge._brokers.jobs import Jobs

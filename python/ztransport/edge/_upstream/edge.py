@@ -10,11 +10,11 @@ import trio
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._checks import as_names, check_flag
+from ztransport._base.checks import as_names, check_flag
+from ztransport._base.public import public
 from ztransport._core.health import HEALTH
 from ztransport._errors import error_reply
-from ztransport._public import public
-from ztransport._security import TLSConfig, for_both_sides
+from ztransport._tls.settings import TLSConfig, for_both_sides
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings, check_type
 from ztransport.edge import zeebe
 from ztransport.edge._access.rules import SEPARATE_TENANTS

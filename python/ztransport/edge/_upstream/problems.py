@@ -8,7 +8,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, Final
 
 from ztransport import _errors as errors
-from ztransport._security import TLSConfig, is_pem
+from ztransport._tls.settings import TLSConfig, is_pem
 from ztransport.edge._misconfiguration import with_another
 
 if TYPE_CHECKING:

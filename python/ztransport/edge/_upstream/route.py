@@ -30,8 +30,8 @@ from ztransport.grpc import Status
 
 if TYPE_CHECKING:
     import ztransport as zt
+    from ztransport._base.types import Metadata
     from ztransport._group.replica import Replica
-    from ztransport._types import Metadata
     from ztransport.edge._calls import Call, Source
     from ztransport.edge._own_token import OwnToken
     from ztransport.edge._upstream.servers import Upstreams

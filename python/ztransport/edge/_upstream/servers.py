@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import ztransport as zt
 from ztransport import serving
-from ztransport._checks import as_names
+from ztransport._base.checks import as_names
 from ztransport._formats.addresses import parse
 from ztransport._group import verdicts
 from ztransport._group.pool import STOP_SECONDS, Pool

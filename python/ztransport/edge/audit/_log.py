@@ -17,10 +17,10 @@ from typing import Final, Literal, Self, get_args
 import trio
 
 from ztransport import serving
+from ztransport._base.public import public
 from ztransport._errors import ConfigurationError, Error, error_reply
 from ztransport._formats.files import check_path
 from ztransport._formats.updates import warn_if_readable
-from ztransport._public import public
 from ztransport._ztransport import audit_fields, audit_line
 from ztransport.config import check_choice, check_range
 from ztransport.edge._calls import Call, Event, Proceed, PublicCaller

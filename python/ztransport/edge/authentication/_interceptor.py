@@ -15,9 +15,9 @@ from weakref import WeakKeyDictionary
 import trio
 
 import ztransport as zt
+from ztransport._base.public import public
 from ztransport._errors import Rejected, error_reply
-from ztransport._public import public
-from ztransport._security import Identity
+from ztransport._tls.settings import Identity
 from ztransport.config import check_several
 from ztransport.edge import _watched
 from ztransport.edge._calls import ANONYMOUS, Call, Caller, Proceed, Proof, PublicCaller, Source

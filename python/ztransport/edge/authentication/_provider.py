@@ -21,7 +21,7 @@ from urllib.parse import SplitResult, urlsplit
 import trio
 
 from ztransport._backends.gil import Claim
-from ztransport._checks import check_given, edge_extra
+from ztransport._base.checks import check_given, edge_extra
 from ztransport._errors import ConfigurationError, ConnectFailed, Error, error_reply
 from ztransport._formats.files import check_path, parse_json, read_bytes
 from ztransport.edge._credentials import NoKeys, refused

@@ -13,10 +13,10 @@ from urllib.parse import unquote_to_bytes
 
 from cryptography import x509
 
-from ztransport._checks import as_names
+from ztransport._base.checks import as_names
+from ztransport._base.public import public
 from ztransport._errors import ConfigurationError, Rejected, error_reply
-from ztransport._public import public
-from ztransport._security import Identity
+from ztransport._tls.settings import Identity
 from ztransport.config import check_choice, check_several
 from ztransport.edge._calls import Call, Caller, Proof
 from ztransport.edge._credentials import ClientCertificate, Proven, thumbprint_of

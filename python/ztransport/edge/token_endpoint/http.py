@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 import trio
 
 from ztransport._backends.trio import look_up
-from ztransport._checks import edge_extra
-from ztransport._core.tls_reload import Rotation
+from ztransport._base.checks import edge_extra
 from ztransport._errors import ConfigurationError, TLSError
+from ztransport._tls.reloading import Rotation
 from ztransport._ztransport import TlsFilter
 from ztransport.edge.token_endpoint._tls import TlsStream
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import trio
 
-from ztransport._checks import check_given, edge_extra
+from ztransport._base.checks import check_given, edge_extra
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport._formats.files import check_path
 from ztransport.config import check_seconds

@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ztransport._checks import edge_extra
+from ztransport._base.checks import edge_extra
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import parse_json, read_bytes
 from ztransport._formats.updates import (

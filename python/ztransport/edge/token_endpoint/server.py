@@ -20,11 +20,11 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport._backends.trio import Loader
-from ztransport._core import tls_reload
 from ztransport._errors import ConfigurationError, Rejected, error_reply
 from ztransport._formats import addresses
 from ztransport._formats.files import as_text, parse_json
-from ztransport._security import TLSConfig
+from ztransport._tls import reloading
+from ztransport._tls.settings import TLSConfig
 from ztransport.edge import _watched
 from ztransport.edge._calls import Call, Caller, Interceptor, chained
 from ztransport.edge.authentication import Proven, Proxy, Shown, refused
@@ -296,7 +296,7 @@ async def open_token_endpoint(
     if tls is not None:
         no_peers: dict[str, Any] = {"node_identities": {}, "role_identities": {}}
         tls = replace(tls, client_auth="none", allowed_identities=(), **no_peers)
-    rotation = await tls_reload.begin(tls and tls._used(to_dial=False), loader := Loader())
+    rotation = await reloading.begin(tls and tls._used(to_dial=False), loader := Loader())
     listener = await http.listen(parsed.host, parsed.port, reuse_port=reuse_port)
     with listener.socket:
         bound = http.address_of(listener.socket.getsockname())

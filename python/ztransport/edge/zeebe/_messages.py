@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ztransport._checks import edge_extra
+from ztransport._base.checks import edge_extra
 
 with edge_extra("protobuf"):
     from google.protobuf import descriptor_pb2, descriptor_pool, message_factory

@@ -21,8 +21,8 @@ from ztransport.pubsub._lanes.queues import NO_CONNECTION, Lanes, Ticket, serial
 from ztransport.pubsub._source import node_of
 
 if TYPE_CHECKING:
+    from ztransport._base.types import Metadata, Payload
     from ztransport._group.replica import Replica
-    from ztransport._types import Metadata, Payload
 
 _ATTEMPT_SECONDS: Final = 0.25
 """The time that a call must have left to be sent after a long wait in an outage."""

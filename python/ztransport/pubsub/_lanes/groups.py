@@ -19,9 +19,9 @@ from ztransport.pubsub._lanes.paths import JITTER_SECONDS, PATIENCE_SECONDS
 from ztransport.pubsub._lanes.queues import Lane, Lanes
 
 if TYPE_CHECKING:
+    from ztransport._base.types import Metadata, Payload
     from ztransport._group.pool import Pool
     from ztransport._group.replica import Replica
-    from ztransport._types import Metadata, Payload
 
 _SILENCE_SECONDS: Final = 0.1
 """The longest silence before new calls wait, because each one that follows the running calls on a

@@ -16,7 +16,7 @@ from ztransport.pubsub._routes import lane_number
 from ztransport.pubsub._source import PAUSE_SECONDS_MIN, TEMPORARY
 
 if TYPE_CHECKING:
-    from ztransport._types import Payload
+    from ztransport._base.types import Payload
 
 
 def attempt(

@@ -14,7 +14,7 @@ import time
 import weakref
 from typing import Final
 
-from ztransport._exit import after_exit_handlers
+from ztransport._base.exit import after_exit_handlers
 from ztransport._ztransport import claim_interpreter
 
 SECOND_INTERPRETER: Final = (

@@ -18,7 +18,7 @@ from ztransport._security import Unstated
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from ztransport._security import TLSConfig
+    from ztransport._tls.settings import TLSConfig
     from ztransport._ztransport import Material
     from ztransport.config import Accept
 

@@ -1,4 +1,4 @@
-"""The file of names and passwords that an edge accepts, and the commands `ztransport users`.
+"""The file of names and passwords that an edge accepts.
 
 Each line is ``name:hash``, where the hash is argon2id in its usual form (``$argon2id$v=19$…``).
 While a password is being replaced, the older hash and a space come before it.
@@ -11,43 +11,23 @@ import logging
 import os
 import re
 import shlex
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Annotated
 
-import typer
-
-from ztransport import _lazy_types
-from ztransport._checks import edge_extra
+from ztransport._base import lazy_types
+from ztransport._base.checks import edge_extra
 from ztransport._errors import ConfigurationError
 from ztransport._formats import files, updates
 
-__all__ = ["read", "users"]
-
-PASSWORD_LENGTH_MAX = 4_096
 _PASSWORDS_MAX = 2
-
-users = typer.Typer(
-    no_args_is_help=True, help="Manage an edge's users and clients, and their passwords."
-)
-
 _HASH = r"\$argon2id(\$v=\d+)?\$[mtp=,\d]+(\$[A-Za-z0-9+/]+){2}"
 
 _logger = logging.getLogger("ztransport.edge")
 
-Name = Annotated[str, typer.Argument(help="A login name, or a client id of the token endpoint.")]
-File = Annotated[Path, typer.Argument(help="The password file, which `users set` creates.")]
 
-
-def read(path: Path) -> dict[str, str]:
-    """Read each name's newest hash. Raises `ConfigurationError` with a remedy."""
-    return {name: hashes[-1] for name, hashes in _read_all(path).items()}
-
-
-def _read_all(path: Path) -> dict[str, tuple[str, ...]]:
-    """Read each name's hashes, the older one first."""
+def read(path: Path) -> dict[str, tuple[str, ...]]:
+    """Read each name's hashes, the older one first. Raises `ConfigurationError` with a remedy."""
     return _parse(path, _lines(path))
 
 
@@ -100,37 +80,29 @@ def _check_line(place: str, name: str, hashed: str) -> None:
         )
 
 
-def hasher() -> _lazy_types.PasswordHasher:
+def hasher() -> lazy_types.PasswordHasher:
     """Return an argon2id hasher with the costs of RFC 9106's second recommendation."""
     with edge_extra("argon2-cffi"):
         import argon2
     return argon2.PasswordHasher()
 
 
-@users.command("set")
-def set_password(file: File, name: Name) -> None:
-    """Add the user NAME, or replace that user's passwords.
-
-    Tokens that the user obtained with another password stop working. The command prompts for the
-    password. Without a terminal, it reads the password from the first line of standard input.
-    """
+def check_name(name: str) -> None:
+    """Raise `ConfigurationError` unless a line of the file can hold this name."""
     if not name.isprintable() or files.is_comment(name) or ":" in name:
         raise ConfigurationError(
             f"{name!r} is no name: use printable characters, without ':' or a leading '#'"
         )
-    password = _ask_password(name)
+
+
+def set_password(file: Path, name: str, password: str) -> None:
+    """Add a user, or replace that user's passwords."""
     with _changing(file) as known:
         known[name] = (_hash(password, known.get(name, ())),)
 
 
-@users.command("add-secret")
-def add_secret(file: File, name: Name) -> None:
-    """Give NAME a second password or client secret.
-
-    Both passwords work until you run `retire-secret`. The command prompts for the password. Without
-    a terminal, it reads the password from the first line of standard input.
-    """
-    password = _ask_password(name)
+def add_secret(file: Path, name: str, password: str) -> None:
+    """Give a user a second password."""
     with _changing(file) as known:
         hashes = _hashes_of(file, known, name)
         if (hashed := _hash(password, hashes)) in hashes:
@@ -141,12 +113,8 @@ def add_secret(file: File, name: Name) -> None:
         known[name] = (*hashes, hashed)
 
 
-@users.command("retire-secret")
-def retire_secret(file: File, name: Name) -> None:
-    """Remove the older of NAME's two passwords or client secrets.
-
-    Tokens that were obtained with the removed secret stop working.
-    """
+def retire_secret(file: Path, name: str) -> None:
+    """Remove the older of a user's two passwords."""
     with _changing(file) as known:
         if len(hashes := _hashes_of(file, known, name)) == 1:
             remedy = f"add another with {_command('add-secret', file, name)}"
@@ -175,38 +143,11 @@ def _hash(password: str, hashes: tuple[str, ...]) -> str:
     return hasher().hash(password)
 
 
-@users.command("remove")
-def remove(file: File, name: Name) -> None:
-    """Remove the user NAME.
-
-    Within two seconds, a running edge refuses that user's calls and ends the user's streams.
-    """
+def remove(file: Path, name: str) -> None:
+    """Remove a user."""
     with _changing(file) as known:
         _hashes_of(file, known, name)
         del known[name]
-
-
-@users.command("list")
-def show(file: File) -> None:
-    """Print the names of all users and clients in FILE."""
-    hasher()
-    for name in read(file):
-        typer.echo(name)
-
-
-def _ask_password(name: str) -> str:
-    if sys.stdin.isatty():
-        asked: str = typer.prompt(f"Password of {name}", hide_input=True, confirmation_prompt=True)
-        return asked
-    try:
-        line = sys.stdin.buffer.readline(8 * PASSWORD_LENGTH_MAX).decode("utf-8-sig")
-    except UnicodeError:
-        raise ConfigurationError("the password on standard input is not UTF-8") from None
-    if not (line := line.removesuffix("\n").removesuffix("\r")):
-        raise ConfigurationError("standard input has no password in its first line")
-    if len(line) > PASSWORD_LENGTH_MAX:
-        raise ConfigurationError(f"a password must have at most {PASSWORD_LENGTH_MAX} characters")
-    return line
 
 
 @contextmanager

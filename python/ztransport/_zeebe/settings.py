@@ -13,11 +13,11 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from ztransport._base.public import public
 from ztransport._errors import ConfigurationError
 from ztransport._formats.files import check_path
-from ztransport._formats.spring import Properties, variable
-from ztransport._public import public
-from ztransport._security import TLSConfig
+from ztransport._tls.settings import TLSConfig
+from ztransport._zeebe.spring import Properties, variable
 from ztransport.config import CLUSTER_RANGES, ClusterSettings
 
 Role = Literal["broker", "gateway"]

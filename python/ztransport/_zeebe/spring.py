@@ -303,7 +303,7 @@ def _read(path: Path) -> list[_Source]:
         documents = [dict(re.findall(r"(?m)^[ \t]*([^\s#!=:]+)[ \t=:]*(.*)", text))]
     else:
         try:
-            from ztransport._formats.yaml import read_yaml
+            from ztransport._zeebe.yaml import read_yaml
         except ModuleNotFoundError:
             text = "reading a Zeebe file needs PyYAML: pip install pyyaml"
             raise ConfigurationError(text) from None

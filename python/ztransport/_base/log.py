@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ztransport import _errors as errors
-from ztransport._words import counted
+from ztransport._base.words import counted
 
 if TYPE_CHECKING:
     from collections.abc import Callable

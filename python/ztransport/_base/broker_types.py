@@ -6,7 +6,7 @@ if TYPE_CHECKING:
     from ztransport.broker import Broker as Broker
     from ztransport.topics import Topics as Topics
 else:
-    from ztransport._lazy import load
+    from ztransport._base.lazy import load
 
     def __getattr__(name):
         return load(globals(), {"Broker": "ztransport.broker", "Topics": "ztransport.topics"}, name)

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ztransport._lazy import load
+from ztransport._base.lazy import load
 
 if TYPE_CHECKING:
     from argon2 import PasswordHasher as PasswordHasher

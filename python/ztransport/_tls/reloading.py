@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from ztransport._backends.base import Driver, Loader, running
-from ztransport._core import expiry
-from ztransport._core.admission import Admission
-from ztransport._core.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Watcher, stamps, until
 from ztransport._errors import ConfigurationError
-from ztransport._security import TLSConfig, _FileOf
+from ztransport._tls import expiry
+from ztransport._tls.admission import Admission
+from ztransport._tls.settings import TLSConfig, _FileOf
+from ztransport._tls.watcher import CHECK_SECONDS, WRITTEN_SECONDS, Watcher, stamps, until
 from ztransport._ztransport import Material, NodeCore
 
 RETRY_INTERVAL_SECONDS: Final = 10.0

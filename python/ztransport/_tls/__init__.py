@@ -1,0 +1,1 @@
+"""A node's TLS: its settings, whom it admits, and the reloading of its files."""

@@ -1,0 +1,1 @@
+"""Reads Zeebe's configuration."""
