@@ -297,7 +297,7 @@ def _sections_of_run(record: Path, result: Result) -> list[tuple[Path, str]]:
         from ztransport_bench.report.charts.plots import MARKS, STEPS
 
         images = [f"![{title}]({path.name})" for path, title in LADDER_CHARTS.items()]
-        marks = f"{MARKS} {STEPS}" if summary._steps else MARKS
+        marks = f"{MARKS} {STEPS}" if summary.steps else MARKS
         parts = [*results.ladder(result), " ".join(images), marks]
         return [(PAGE, _of_own_run("ladder", record, summary, parts))]
     if _is_only_grpc(summary):

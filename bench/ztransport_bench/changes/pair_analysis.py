@@ -85,8 +85,8 @@ def compare_figures(title: str, sides: Sequence[Side], *, with_cpu: bool) -> Ite
                 old_value,
                 new_value,
                 ratio,
-                _stalled=stalled_us,
-                _by_round=new_rounds.over(old_rounds, row_metric),
+                stalled=stalled_us,
+                by_round=new_rounds.over(old_rounds, row_metric),
             )
 
 
@@ -254,10 +254,10 @@ def _is_sure_loss(change: Change, among: Sequence[Change]) -> bool:
     A few generations can agree by luck, which gives a narrow interval to a figure whose windows
     scatter widely. So the loss must stand out among the single rounds too.
     """
-    if _classify(change, among) != terms.DEARER or change._by_round is None:
+    if _classify(change, among) != terms.DEARER or change.by_round is None:
         return False
     chances = BUSY_STRICTNESS * len(among)
-    return change.is_clear(chances) and replace(change, ratio=change._by_round).is_clear(chances)
+    return change.is_clear(chances) and replace(change, ratio=change.by_round).is_clear(chances)
 
 
 def _find_doubt(

@@ -116,7 +116,7 @@ def changes_of(
                 with_cpu=_lacks_shared_rate(pair, pairs),
             )
     new = summaries[1]
-    scenes = {(scene.workload, scene.rate): scene for scene in new.scenes + new._sustained_loads}
+    scenes = {(scene.workload, scene.rate): scene for scene in new.scenes + new.sustained_loads}
     for old_window, new_window in run_changes.pair_sustained_loads(runs, summaries):
         scene = scenes[new_window.workload, new_window.rate_asked]
         name = f"{title(scene)}, sustained load"
@@ -310,7 +310,7 @@ def _faults_at_other_rates(a: Summary, b: Summary, threshold: float) -> Iterator
             after = scene.of(before.variant)
             if after is None or not coverage.answers(before):
                 continue
-            if after._is_mostly_late and not higher:
+            if after.is_mostly_late and not higher:
                 continue
             if loss := _lost_messages(before, after, threshold):
                 yield before.variant, loss
@@ -345,7 +345,7 @@ def _lost_messages(before: Costs, after: Costs, threshold: float) -> Reason | No
     """Return the failed or unfinished messages that A did not have, or had far fewer of."""
     losses = [(FAILED, before.failed, after.failed)]
     # The number that an overloaded variant gives up follows the machine's speed.
-    if not before._is_mostly_late:
+    if not before.is_mostly_late:
         losses.append((UNFINISHED, before.unfinished, after.unfinished))
     for cause, old_count, new_count in losses:
         old_share = old_count / max(1, before.offered)

@@ -69,7 +69,7 @@ class Change:
     ratio: Estimate
     allowance: float = 0.0
     """The loss that a difference in concurrency can explain, as a fraction."""
-    _stalled: float = 0.0
+    stalled: float = 0.0
     """The p99 in µs that the stalls of B's machine can explain. The interval does not allow for
     stalls that go on throughout the run.
     """
@@ -77,7 +77,7 @@ class Change:
     """Whether the runs have a reference, but none that they share under this load."""
     has_other_priority: bool = False
     """Whether this is a p99, and only one run had a high priority, which moves no other figure."""
-    _by_round: Estimate | None = None
+    by_round: Estimate | None = None
     """With `--before`, the ratio with an interval from single rounds instead of generations."""
 
     def is_worse_than(self, threshold: float) -> bool:
@@ -107,7 +107,7 @@ class Change:
         """Whether a loss also shows without the correction for drift, and is more than chance."""
         needed = min(threshold, MEASURED_SHARE_MIN * self.loss(self.ratio.median))
         is_measured = self.loss(self.b / self.a) > needed
-        return self.is_clear(among) and is_measured and self.b > self._stalled
+        return self.is_clear(among) and is_measured and self.b > self.stalled
 
     def is_clear(self, among: int) -> bool:
         """Whether the change is more than chance.
@@ -370,7 +370,7 @@ def compare_sides(
                 b=new_figure.median,
                 ratio=ratio,
                 allowance=_concurrency_allowance(sides, before, after),
-                _stalled=stalled_us(old_figure.median, after) if metric == st.P99 else 0.0,
+                stalled=stalled_us(old_figure.median, after) if metric == st.P99 else 0.0,
                 is_uncorrected=has_reference and not is_corrected,
                 has_other_priority=priorities_differ and metric == st.P99,
             )
@@ -472,8 +472,8 @@ def compare_sustained_loads(
 ) -> Iterator[Change]:
     """Compare the p99 of two sustained loads, if both have one."""
     old_window, new_window = pair
-    before = tails.pool_windows([old_window], a.manifest, a._limits)
-    after = tails.pool_windows([new_window], b.manifest, b._limits)
+    before = tails.pool_windows([old_window], a.manifest, a.limits)
+    after = tails.pool_windows([new_window], b.manifest, b.limits)
     if not (before and after and before.p99_us and after.p99_us):
         return
     variant = new_window.variant

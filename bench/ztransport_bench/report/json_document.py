@@ -112,8 +112,8 @@ def of(result: Result) -> dict[str, Any]:
     """
     summary = result.summary
     limits = {
-        "p99_budget_s": summary._limits.p99_budget_s,
-        "rejected_max": summary._limits.rejected_max,
+        "p99_budget_s": summary.limits.p99_budget_s,
+        "rejected_max": summary.limits.rejected_max,
     }
     applied = {key: limit for key, limit in limits.items() if limit is not None}
     document = {

@@ -36,7 +36,7 @@ def machine(summary: Summary) -> str:
         scenes = filter(None, (sweep.stated, sweep.closed))
         if any(scene.rough and not has_late_client(summary, scene) for scene in scenes):
             return BUSY
-    if summary._swing > _SWING_MAX:
+    if summary.swing > _SWING_MAX:
         return UNSTEADY
     return QUIET if _shows_other_load(summary) else UNKNOWN
 
@@ -47,7 +47,7 @@ def _shows_other_load(summary: Summary) -> bool:
     if not summary.windows or not all(target.get("pids") for target in targets):
         return False
     # In records of 0.15.0, such load made no window of a target invalid.
-    return not targets or summary._windows_with_other_load <= DISTURBED_SHARE_MAX * summary.windows
+    return not targets or summary.windows_with_other_load <= DISTURBED_SHARE_MAX * summary.windows
 
 
 def has_late_client(summary: Summary, scene: Scene) -> bool:

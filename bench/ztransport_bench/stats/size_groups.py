@@ -49,10 +49,10 @@ def split_by_size(summary: Summary) -> dict[int, Summary]:
     parts: dict[int, Summary] = {}
     for name in sorted(works, key=lambda name: works[name]["payload_bytes"]):
         scenes = [scene for scene in summary.scenes if scene.workload == name]
-        sustained_loads = [scene for scene in summary._sustained_loads if scene.workload == name]
+        sustained_loads = [scene for scene in summary.sustained_loads if scene.workload == name]
         manifest = {**summary.manifest, "scenario": scenario | {"custom": works[name]}}
         parts[Size.from_workload(works[name])] = replace(
-            summary, manifest=manifest, scenes=scenes, _sustained_loads=sustained_loads
+            summary, manifest=manifest, scenes=scenes, sustained_loads=sustained_loads
         )
     return parts
 

@@ -205,9 +205,9 @@ class Costs:
     """With several brokers, the part of the role "broker" that is not the first one's."""
     server_memory_bytes: int | None = None
     """The resident memory of the servers' side, as the median of the blocks."""
-    _is_behind: bool = False
+    is_behind: bool = False
     """Whether the short windows alone show an overload."""
-    _is_mostly_late: bool = False
+    is_mostly_late: bool = False
     """Whether most windows ended behind schedule, for whatever cause."""
 
     @property
@@ -342,20 +342,20 @@ class Summary:
     cut: str | None
     disturbed: int = 0
     throttled: int = 0
-    _steps: list[staircase_steps.Step] = field(default_factory=list)
+    steps: list[staircase_steps.Step] = field(default_factory=list)
     """The windows of the search for each variant's capacity."""
-    _sustained_loads: list[Scene] = field(default_factory=list)
+    sustained_loads: list[Scene] = field(default_factory=list)
     """The sustained loads at rates that no scene has, each for one variant."""
     background_share: float = 0.0
     """The part of the user's server's CPU time that fell between windows; 0 if that is ordinary."""
-    _windows_with_other_load: int = 0
+    windows_with_other_load: int = 0
     """The number of windows with much load of other programs, whether they are valid or not."""
-    _unanswered: tuple[str, ...] = ()
+    unanswered: tuple[str, ...] = ()
     """The targets that have answered or acknowledged no call."""
-    _swing: float = 1.0
+    swing: float = 1.0
     """The machine's speed at its 90th percentile, divided by that at its 10th."""
-    _followers: follower_findings.Findings = field(default_factory=follower_findings.Findings)
-    _limits: Limits = field(default_factory=Limits)
+    followers: follower_findings.Findings = field(default_factory=follower_findings.Findings)
+    limits: Limits = field(default_factory=Limits)
 
     @cached_property
     def scenario(self) -> Scenario:
@@ -367,7 +367,7 @@ class Summary:
         """The scenes, and among them each sustained load at a rate of its own."""
         workloads = self.scenario.workloads
         return sorted(
-            [*self.scenes, *self._sustained_loads],
+            [*self.scenes, *self.sustained_loads],
             key=lambda scene: _scene_order(workloads, scene.workload, scene.load, scene.rate),
         )
 
@@ -402,16 +402,16 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
         cut=run.cut,
         disturbed=disturbed,
         throttled=sum(validity.is_throttled(window) for window in windows),
-        _sustained_loads=_with_states(sustained_loads, run.manifest),
+        sustained_loads=_with_states(sustained_loads, run.manifest),
         background_share=background_work.background_share(run.rows, run.manifest),
-        _steps=staircase_steps.steps_of(run),
-        _windows_with_other_load=sum(
+        steps=staircase_steps.steps_of(run),
+        windows_with_other_load=sum(
             (window.foreign_share or 0) > validity.FOREIGN_SHARE_MAX for window in windows
         ),
-        _unanswered=_list_unanswered(run.rows),
-        _swing=machine_speed.swing(run.rows),
-        _followers=follower_findings.summarise_followers(run.rows),
-        _limits=limits,
+        unanswered=_list_unanswered(run.rows),
+        swing=machine_speed.swing(run.rows),
+        followers=follower_findings.summarise_followers(run.rows),
+        limits=limits,
     )
 
 
@@ -448,7 +448,7 @@ def _with_state(costs: Costs, scene: Scene, peak: Estimate | None, manifest: Rec
     cpu_us = costs.server_cpu_us.median if costs.server_cpu_us else 0.0
     lacks_cpu = states.lacks_cpu(scene.rate * cpu_us / 1e6, scene.workload, manifest)
     falls_behind = states.falls_behind(
-        costs.overall, share_of_peak, is_mostly_late=costs._is_mostly_late, lacks_cpu=lacks_cpu
+        costs.overall, share_of_peak, is_mostly_late=costs.is_mostly_late, lacks_cpu=lacks_cpu
     )
     exceeds_peak = states.exceeds_peak(share_of_peak, scene.workload, manifest["scenario"])
     is_behind = falls_behind or exceeds_peak
@@ -459,7 +459,7 @@ def _with_state(costs: Costs, scene: Scene, peak: Estimate | None, manifest: Rec
         is_measured=costs.completed > 0,
         is_full=lacks_cpu or costs.server_is_saturated,
     )
-    return replace(costs, state=state, is_overloaded=is_overloaded, _is_behind=is_behind)
+    return replace(costs, state=state, is_overloaded=is_overloaded, is_behind=is_behind)
 
 
 def measured(run: Run) -> list[Window]:
@@ -826,7 +826,7 @@ class Row:
             send_delay_us=_percentiles_us(send_delay),
             overall=overall,
             unbroken=tails.pool_windows(sustained_loads, self._manifest, limits),
-            _is_mostly_late=utilisation.get("is_overloaded", False),
+            is_mostly_late=utilisation.get("is_overloaded", False),
             **outcomes,
             **utilisation,
         )

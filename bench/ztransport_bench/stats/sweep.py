@@ -83,9 +83,9 @@ class Sweep:
     """Whether a latency is the time from publishing to delivery."""
     budget_s: float | None = None
     """The run's budget for the p99."""
-    _sustained_loads: list[Scene] = field(default_factory=list)
+    sustained_loads: list[Scene] = field(default_factory=list)
     """The sustained loads at other rates than those of `rates`."""
-    _steps: list[staircase_steps.Step] = field(default_factory=list)
+    steps: list[staircase_steps.Step] = field(default_factory=list)
     """The windows of the staircase, with which `--rate auto` searches for capacity."""
     searched_s: float | None = None
     """The budget that the staircase followed."""
@@ -104,7 +104,7 @@ class Sweep:
     @property
     def is_searched(self) -> bool:
         """Whether a staircase searched for the capacity within this very budget."""
-        return bool(self._steps) and self.budget_s == self.searched_s
+        return bool(self.steps) and self.budget_s == self.searched_s
 
     @property
     def is_looser(self) -> bool:
@@ -114,7 +114,7 @@ class Sweep:
     @property
     def asks_capacity(self) -> bool:
         """Whether a run asks how much load fits: with several rates, or a budget and no rate."""
-        if self._steps:
+        if self.steps:
             return True
         if len(self.rates) < 2:
             return False
@@ -283,7 +283,7 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
     scenes = [scene for scene in summary.scenes if scene.workload == workload]
     closed_loops = [scene for scene in scenes if scene.load == "closed"]
     open_loops = [scene for scene in scenes if scene.load == "open"]
-    sustained_loads = [scene for scene in summary._sustained_loads if scene.workload == workload]
+    sustained_loads = [scene for scene in summary.sustained_loads if scene.workload == workload]
     server_cores = recorded_cores.server_cores(manifest, workload)
     proxy_core = recorded_cores.core_of(manifest, workload, "server_proxy")
     is_publishing = "publish" in scenario.custom.get("pattern", workload)
@@ -302,17 +302,17 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         is_echo=not does_work and not is_publishing,
         has_users_code=has_users_code,
         is_publishing=is_publishing,
-        budget_s=summary._limits.p99_budget_s,
+        budget_s=summary.limits.p99_budget_s,
         has_targets=bool(scenario.targets),
         plaintext_baselines=_plaintext_baselines(scenario),
         has_cpu_times=all(target.get("pids") for target in scenario.targets),
         client=scenario.client.get("name", ""),
         workload=workload,
-        _sustained_loads=sustained_loads,
-        _steps=[step for step in summary._steps if step.workload == workload],
+        sustained_loads=sustained_loads,
+        steps=[step for step in summary.steps if step.workload == workload],
         searched_s=staircase_steps.budget_of(manifest),
         rates_asked=len(scenario.rates_asked),
-        rejected_max=summary._limits.rejected_max,
+        rejected_max=summary.limits.rejected_max,
         advisory=scenario.advisory,
         program=scenario.program,
         tls_owner=scenario.tls_owner,
@@ -353,7 +353,7 @@ def _all_have_idle_time(results: Sequence[Costs]) -> bool:
     A handler that waits never fills its core, so windows that end late count too.
     """
     return not any(
-        costs.server_is_saturated or costs._is_behind or costs._is_mostly_late for costs in results
+        costs.server_is_saturated or costs.is_behind or costs.is_mostly_late for costs in results
     )
 
 
@@ -362,7 +362,7 @@ def _all_carry(results: Sequence[Costs]) -> bool:
     encrypted = [costs for costs in results if costs.variant not in (st.PLAIN, *TWINS)]
     if encrypted and all(costs.server_is_saturated for costs in encrypted):
         return False
-    return not any(costs._is_behind for costs in results)
+    return not any(costs.is_behind for costs in results)
 
 
 def tail_metric(scenes: Iterable[Scene]) -> str:

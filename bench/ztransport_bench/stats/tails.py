@@ -46,33 +46,33 @@ class Tail:
     shed: int = 0
     server_cpu_us: float | None = None
     """The CPU time of the server's side for a message. Sustained load includes background work."""
-    _p999_us: float | None = None
-    _unsent: int = 0
+    p999_us: float | None = None
+    unsent: int = 0
     """The `lost` requests that the load generator could not send."""
-    _planned_s: float = 0.0
+    planned_s: float = 0.0
     """The length of a sustained load if all its messages had fitted in memory."""
-    _rejected: int = 0
+    rejected: int = 0
     """The completed requests whose reply was a rejection, including the `shed` ones."""
-    _failed: int = 0
+    failed: int = 0
     """The `lost` requests that ended with an error."""
-    _has_backlog: bool = False
+    has_backlog: bool = False
     """Like `is_overloaded`, but also by the windows that had lost their server."""
-    _windows: Windows = field(default_factory=Windows, repr=False, compare=False)
+    windows: Windows = field(default_factory=Windows, repr=False, compare=False)
 
     @property
     def has_lost_server(self) -> bool:
         """Whether the load fell behind only because its server had gone."""
-        return self._has_backlog and not self.is_overloaded
+        return self.has_backlog and not self.is_overloaded
 
     @property
     def is_cut(self) -> bool:
         """Whether a sustained load was shortened, so that its messages fit in memory."""
-        return self.seconds < self._planned_s
+        return self.seconds < self.planned_s
 
     @property
     def is_too_short(self) -> bool:
         """Whether a sustained load was cut so far that it confirms no budget."""
-        return self.seconds < min(CUT_S_MIN, self._planned_s / 2)
+        return self.seconds < min(CUT_S_MIN, self.planned_s / 2)
 
 
 def pool_windows(windows: Sequence[Window], manifest: Record, limits: Limits) -> Tail | None:
@@ -114,13 +114,13 @@ def pool_windows(windows: Sequence[Window], manifest: Record, limits: Limits) ->
         p99_interval=p99_interval,
         shed=shed,
         server_cpu_us=cpu_us / count if cpu_us else None,
-        _p999_us=histograms.percentile_us(pooled, 0.999),
-        _unsent=sum(window.errors.get("Unsent", 0) for window in windows),
-        _rejected=sum(window.rejected or 0 for window in windows),
-        _failed=outcomes["failed"],
-        _has_backlog=metrics.is_overloaded(judged_windows, manifest),
-        _windows=Windows(windows),
-        _planned_s=sum(window.seconds_planned for window in windows),
+        p999_us=histograms.percentile_us(pooled, 0.999),
+        unsent=sum(window.errors.get("Unsent", 0) for window in windows),
+        rejected=sum(window.rejected or 0 for window in windows),
+        failed=outcomes["failed"],
+        has_backlog=metrics.is_overloaded(judged_windows, manifest),
+        windows=Windows(windows),
+        planned_s=sum(window.seconds_planned for window in windows),
     )
 
 

@@ -68,7 +68,7 @@ def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
         start_s_max=start_up.limit_s(work.handler),
         is_paired=bool(work.before or handler.before),
         has_client=work.client is not None,
-        _has_followers=bool(work.followers),
+        has_followers=bool(work.followers),
     )
     file.write_bytes(pickle.dumps(job))
     return file

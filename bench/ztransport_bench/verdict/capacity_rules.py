@@ -56,7 +56,7 @@ def _judge_capacity(sweep: Sweep, trials: Trials, baseline: Trials | None) -> Ca
     rate = _capacity_rate(sweep, trials)
     if not rate:
         return Capacity(None)
-    followed_another_budget = bool(sweep._steps) and not sweep.is_searched
+    followed_another_budget = bool(sweep.steps) and not sweep.is_searched
     if baseline is None or followed_another_budget:
         return Capacity(rate)
     if trials is baseline:
@@ -66,7 +66,7 @@ def _judge_capacity(sweep: Sweep, trials: Trials, baseline: Trials | None) -> Ca
         if share.generations > 1:
             return Capacity(rate, share.median, share.low, share.high)
         return Capacity(rate, share.median)
-    if sweep._steps or not baseline.passed_rate:
+    if sweep.steps or not baseline.passed_rate:
         return Capacity(rate)
 
     # With a list of rates, each true capacity lies between a rate that passed and the next one.
@@ -77,7 +77,7 @@ def _judge_capacity(sweep: Sweep, trials: Trials, baseline: Trials | None) -> Ca
 
 def _capacity_rate(sweep: Sweep, trials: Trials) -> float:
     """Return a variant's capacity within the sweep's budget, or 0 if it has none."""
-    if not sweep._steps:
+    if not sweep.steps:
         return trials.passed_rate
     searched_rate = trials.searched.median if trials.searched else 0.0
     if sweep.is_searched:
@@ -134,7 +134,7 @@ def _why_unusable(sweep: Sweep, trials: Trials) -> Reason | None:
     failure = trials.first_failure
     # A staircase counts a rejection as a reply, and tolerates a rare failure. So it can find a
     # capacity for a variant that does not work.
-    if sweep._steps and failure.cause in (*terms.BROKEN, terms.REJECTS):
+    if sweep.steps and failure.cause in (*terms.BROKEN, terms.REJECTS):
         return failure
     if not _capacity_rate(sweep, trials):
         return failure

@@ -234,7 +234,7 @@ def _decide_by_capacity(summary: Summary, sweep: Sweep) -> Judged:
     """Recommend the cheapest of the variants that carry the most."""
     trials = rate_trials.judge_variants(summary, sweep)
     capacities = capacity_rules.judge_capacities(sweep, trials)
-    unanswered = dict.fromkeys(summary._unanswered, Reason(terms.NO_ANSWER))
+    unanswered = dict.fromkeys(summary.unanswered, Reason(terms.NO_ANSWER))
     candidates = [name for name in sweep.candidates(list(capacities)) if name not in unanswered]
 
     # Rule 7: a candidate that does not work, or that clearly carries less, is ruled out.

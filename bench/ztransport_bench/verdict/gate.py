@@ -80,7 +80,7 @@ def _list_findings(
 def _variants_with_losses(summary: Summary, rate: float) -> list[str]:
     """List the variants whose messages failed, except advisory ones."""
     scenario = summary.scenario
-    scenes = [*summary.scenes, *summary._sustained_loads] if summary.manifest["complete"] else []
+    scenes = [*summary.scenes, *summary.sustained_loads] if summary.manifest["complete"] else []
     if scenario.ladder:  # A search for capacity overloads on purpose, above the rate that it finds.
         scenes = [scene for scene in scenes if (scene.rate or 0) <= rate]
     names = list(crash_log.lost_calls(summary.manifest))
@@ -129,7 +129,7 @@ def _divide_candidates(summary: Summary, judged: Judged) -> Division:
     names = evidence.sweep.candidates([*evidence.trials, *skipped])
     if not any(name in evidence.trials for name in names):
         return Division([], {}, dict.fromkeys(names, Reason(terms.NOT_MEASURED)))
-    if evidence.rate == 0 and summary._limits.p99_budget_s:  # A budget needs an open loop.
+    if evidence.rate == 0 and summary.limits.p99_budget_s:  # A budget needs an open loop.
         return Division([], {}, dict.fromkeys(names, Reason(terms.NOT_OFFERED)))
 
     passed, failed, unsure = _read_decision(judged, names)
@@ -171,7 +171,7 @@ def _lowest_passed_rate(judged: Judged, names: list[str]) -> float | None:
 def _lowest_rate(summary: Summary, judged: Judged) -> float | None:
     """Return the rate to name for a run that passed none, or that ended before it offered one."""
     sweep = judged.evidence.sweep
-    offered = [scene.rate for scene in (*sweep.rates, *sweep._sustained_loads) if scene.rate]
+    offered = [scene.rate for scene in (*sweep.rates, *sweep.sustained_loads) if scene.rate]
     return min(offered or summary.scenario.rates_asked, default=None)
 
 
@@ -191,14 +191,14 @@ def judged_p99_us(summary: Summary, judged: Judged, costs: Costs, rate: float) -
 
     That is 0 if no sustained load has completed a message.
     """
-    if rate_trials.breakage(summary, costs.variant, rate) or costs.variant in summary._unanswered:
+    if rate_trials.breakage(summary, costs.variant, rate) or costs.variant in summary.unanswered:
         return math.inf
     if _exceeds_rejection_limit(judged.evidence, costs):
         return math.inf
     sustained = costs.unbroken
     if not (costs.overall and sustained and sustained.p99_us):
         return 0.0
-    return missed_messages.p99_us(costs.overall._windows, sustained._windows, sustained.p99_us)
+    return missed_messages.p99_us(costs.overall.windows, sustained.windows, sustained.p99_us)
 
 
 def _exceeds_rejection_limit(evidence: Evidence, costs: Costs) -> bool:

@@ -48,7 +48,7 @@ class Point:
     server_cores: float = math.nan
     doubt: str | None = None
     unbroken: Tail | None = None
-    _figures: tuple[float, ...] = ()
+    figures: tuple[float, ...] = ()
     """The figures of the `fault` or `doubt`."""
     short_p99_us: tuple[float, float] = (math.nan, math.nan)
     """The p99 of the short windows alone, and the upper end of its interval."""
@@ -83,7 +83,7 @@ def at_rate(
         point = replace(point, short_p99_us=(point.p99_us, point.p99_high_us))
         point = _apply_staircase(sweep, point, trials, rate)
         point = _apply_sustained_load(point, trials, rate)
-        if name in summary._unanswered:
+        if name in summary.unanswered:
             point = _with_doubt(point, terms.NO_ANSWER)
         if breakage:
             point = _with_fault(point, breakage)
@@ -266,12 +266,12 @@ def with_shared_pauses(
 def _with_fault(point: Point, fault: Reason | None) -> Point:
     """Replace a point's fault or doubt. None clears both."""
     if fault is None:
-        return replace(point, fault=None, doubt=None, _figures=())
-    return replace(point, fault=fault.cause, doubt=None, _figures=fault.figures)
+        return replace(point, fault=None, doubt=None, figures=())
+    return replace(point, fault=fault.cause, doubt=None, figures=fault.figures)
 
 
 def _with_doubt(point: Point, cause: str, *figures: float) -> Point:
-    return replace(point, fault=None, doubt=cause, _figures=figures)
+    return replace(point, fault=None, doubt=cause, figures=figures)
 
 
 def divide_by_status(points: Sequence[Point], budget_s: float | None) -> Division:
@@ -291,7 +291,7 @@ def divide_by_status(points: Sequence[Point], budget_s: float | None) -> Divisio
 def _point_reason(point: Point, budget_s: float | None) -> Reason:
     """Return the reason why a point is over its budget, or inconclusive."""
     if cause := point.fault or point.doubt:
-        return Reason(cause, point._figures)
+        return Reason(cause, point.figures)
     if math.isnan(point.p99_high_us):
         return Reason(terms.FEW_SAMPLES if math.isnan(point.p99_us) else terms.FEW_BLOCKS)
     if point.judged(budget_s) == MISSES:
@@ -328,7 +328,7 @@ def failed_by_pause(failed: Sequence[Point]) -> list[str]:
 def find_shortfall(sweep: Sweep, points: Sequence[Point], rate: float) -> tuple[str, float] | None:
     """If no variant reaches a rate, return the one with the highest peak, and that throughput."""
     # A staircase shows that less than the peak throughput fits the budget, so that would mislead.
-    if sweep._steps or not all(point.fault for point in points):
+    if sweep.steps or not all(point.fault for point in points):
         return None
     fastest = None
     peak = 0.0

@@ -102,21 +102,21 @@ class Trials:
 
 def judge_variants(summary: Summary, sweep: Sweep) -> dict[str, Trials]:
     """Judge the windows of each variant but the controls, within the sweep's budget."""
-    names = dict.fromkeys([*sweep.variants, *(step.variant for step in sweep._steps)])
+    names = dict.fromkeys([*sweep.variants, *(step.variant for step in sweep.steps)])
     return {name: _judge_variant(summary, sweep, name) for name in names if name not in TWINS}
 
 
 def _judge_variant(summary: Summary, sweep: Sweep, variant: str) -> Trials:
     short = []
     sustained = []
-    for scene in sorted([*sweep.rates, *sweep._sustained_loads], key=lambda scene: scene.rate or 0):
+    for scene in sorted([*sweep.rates, *sweep.sustained_loads], key=lambda scene: scene.rate or 0):
         costs = scene.of(variant)
         if not (scene.rate and costs and costs.overall):
             continue
         broken = breakage(summary, variant, scene.rate)
         excess_rejections = rejects_more(scene, variant)
         short_tail = None
-        if scene not in sweep._sustained_loads:  # Those have no short windows at their rate.
+        if scene not in sweep.sustained_loads:  # Those have no short windows at their rate.
             short_tail = costs.overall
             failure = broken or _short_overload(costs) or excess_rejections
             short.append(_judge_short(sweep, Trial(scene.rate, costs, short_tail, failure)))
@@ -127,7 +127,7 @@ def _judge_variant(summary: Summary, sweep: Sweep, variant: str) -> Trials:
     passed_rate = max((trial.rate for trial in short if not trial.failure), default=0.0)
     higher_trials = [trial for trial in short if trial.rate > passed_rate]
     failed = higher_trials[0] if higher_trials else None
-    steps = [step for step in sweep._steps if step.variant == variant]
+    steps = [step for step in sweep.steps if step.variant == variant]
     return Trials(
         short=short,
         passed_rate=passed_rate,
@@ -148,7 +148,7 @@ def _judge_variant(summary: Summary, sweep: Sweep, variant: str) -> Trials:
 def _judge_short(sweep: Sweep, trial: Trial) -> Trial:
     """Complete the trial of short windows. A failure that it has outweighs their latency."""
     tail = trial.tail
-    rejection = too_many_rejections(sweep, tail._rejected, tail.count)
+    rejection = too_many_rejections(sweep, tail.rejected, tail.count)
     failure = trial.failure
     if not failure and sweep.rejected_max is not None:  # Only the user's limit fails these windows.
         failure = rejection
@@ -157,14 +157,14 @@ def _judge_short(sweep: Sweep, trial: Trial) -> Trial:
     failure = _blame_client(sweep, tail, failure)
 
     doubt = _short_doubt(trial.costs, tail, failure, sweep.budget_s)
-    if failure and _is_due_to_starvation(failure, Windows(), tail._windows, sweep.budget_s):
+    if failure and _is_due_to_starvation(failure, Windows(), tail.windows, sweep.budget_s):
         doubt = Reason(terms.STALLED)
     return replace(trial, failure=failure, doubt=doubt, rejection=rejection)
 
 
 def _short_overload(costs: Costs) -> Reason | None:
     """Return which side fell behind the rate in short windows, if any did."""
-    if not costs._is_behind:
+    if not costs.is_behind:
         return None
     if costs.generator_is_saturated and not costs.server_is_saturated:
         return Reason(terms.GENERATOR_BEHIND)
@@ -176,7 +176,7 @@ def _short_doubt(
 ) -> Reason | None:
     """Return why another run may judge these short windows otherwise."""
     if failure and failure.cause != terms.P99:
-        is_rare_overload = tail.is_overloaded and not (costs._is_mostly_late or costs.failed)
+        is_rare_overload = tail.is_overloaded and not (costs.is_mostly_late or costs.failed)
         return Reason(terms.MOSTLY_KEPT_UP) if is_rare_overload else None
     if budget_s is None:
         return None
@@ -215,12 +215,12 @@ def _find_noisy_trial(
 def _judge_sustained(sweep: Sweep, trial: Trial, short_tail: Tail | None) -> Trial:
     """Complete the trial of a sustained load, by all messages at its rate."""
     tail = trial.tail
-    rejection = too_many_rejections(sweep, tail._rejected, tail.count)
+    rejection = too_many_rejections(sweep, tail.rejected, tail.count)
     if short_tail and not rejection:
-        rejected = short_tail._rejected + tail._rejected
+        rejected = short_tail.rejected + tail.rejected
         rejection = too_many_rejections(sweep, rejected, short_tail.count + tail.count)
-    short_windows = short_tail._windows if short_tail else Windows()
-    counts = missed_messages.count_at_rate(short_windows, tail._windows, sweep.budget_s)
+    short_windows = short_tail.windows if short_tail else Windows()
+    counts = missed_messages.count_at_rate(short_windows, tail.windows, sweep.budget_s)
 
     failure = trial.failure or _loss(tail) or _lateness(sweep, tail) or _too_many_misses(counts)
     failure = _blame_client(sweep, tail, failure)
@@ -229,7 +229,7 @@ def _judge_sustained(sweep: Sweep, trial: Trial, short_tail: Tail | None) -> Tri
 
     is_machines_fault = failure is not None and (
         _is_due_to_stalls(failure, counts)
-        or _is_due_to_starvation(failure, short_windows, tail._windows, sweep.budget_s)
+        or _is_due_to_starvation(failure, short_windows, tail.windows, sweep.budget_s)
     )
     doubt = None
     if is_machines_fault and rejection:  # The machine does not excuse rejections.
@@ -256,7 +256,7 @@ def _loss(sustained: Tail) -> Reason | None:
     """Return the failure of a sustained load that fell behind, or whose messages failed."""
     if sustained.is_overloaded:
         return Reason(OVERLOADED)
-    if sustained._failed or not sustained.count:
+    if sustained.failed or not sustained.count:
         return Reason(FAILED)
     return None
 
@@ -289,7 +289,7 @@ def _rate_to_plan_with(sustained: Sequence[Trial]) -> float | None:
 
 def _find_refutation(sweep: Sweep, short: Sequence[Trial], lowest_load: Trial) -> Reason | None:
     """Return the failure of the lowest sustained load, if short windows gave no warning of it."""
-    if sweep._steps:
+    if sweep.steps:
         # The staircase passed this rate within its own budget, so only that budget can refute it.
         is_late = _exceeds(lowest_load.tail.p99_us, sweep.searched_s)
         was_hidden = bool(lowest_load.fault) or is_late
@@ -319,7 +319,7 @@ def _blame_client(sweep: Sweep, tail: Tail, failure: Reason | None) -> Reason | 
         return failure
     is_full = [
         (window.server_busy_share or 0) < SATURATED_SHARE <= (window.client_busy_share or 0)
-        for window in tail._windows
+        for window in tail.windows
     ]
     return Reason(terms.GENERATOR_BEHIND) if 2 * sum(is_full) > len(is_full) else failure
 

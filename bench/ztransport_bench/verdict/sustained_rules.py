@@ -145,4 +145,4 @@ def _rejects_everything(load: Trial) -> bool:
     """Whether nearly all replies were rejections. Unlike shedding, no lower rate mends that."""
     if not load.rejection or load.tail.shed:
         return False
-    return load.tail._rejected >= (1 - LATE_SHARE) * load.tail.count
+    return load.tail.rejected >= (1 - LATE_SHARE) * load.tail.count

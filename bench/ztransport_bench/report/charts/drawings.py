@@ -142,7 +142,7 @@ def _draw_variants(result: Result) -> Iterator[Drawing]:
         else:
             figures.update(against_rate)
     figures = {CAPACITY: plots.capacity(result.main), **figures}
-    marks = [plots.MARKS, plots.STEPS] if sweep._steps else [plots.MARKS]
+    marks = [plots.MARKS, plots.STEPS] if sweep.steps else [plots.MARKS]
     remarks = {
         THROUGHPUT: core_notes.sentences(summary.manifest, closed_scenes(summary, sweep)),
         TAIL: " ".join([*marks, *tail_text.priority_notes(sweep.rates)]),

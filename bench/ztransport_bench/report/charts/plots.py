@@ -383,7 +383,7 @@ def bars(
 def capacity(judged: Judged) -> Figure | None:
     """Plot each variant's share of the baseline's capacity; None unless a search found some."""
     sweep = judged.evidence.sweep
-    if not sweep._steps:
+    if not sweep.steps:
         return None
     rows = []
     for variant, variant_capacity in judged.capacity.items():
@@ -464,7 +464,7 @@ def _search_points(sweep: Sweep, variant: str) -> Iterator[tuple[float, Estimate
 
     The point has the p99 that three of four windows met, which is the test of the search.
     """
-    steps = (step for step in sweep._steps if step.variant == variant)
+    steps = (step for step in sweep.steps if step.variant == variant)
     rates_and_p99s = sorted((step.rate, step.p99_us) for step in steps if step.p99_us)
     for group in np.array_split(np.array(rates_and_p99s), STAIRCASE_GROUPS):
         if len(group) == 0:
@@ -496,7 +496,7 @@ def _draw_budget_and_sustained_loads(panel: Axes, sweep: Sweep, colours: Mapping
         label = f"budget: {words.duration(budget_us)}"
         edges = panel.get_yaxis_transform()
         panel.text(0.01, budget_us, label, transform=edges, ha="left", va="bottom", fontsize=9)
-    for scene in (*sweep.rates, *sweep._sustained_loads):
+    for scene in (*sweep.rates, *sweep.sustained_loads):
         for costs in scene.costs:
             p99_us = costs.unbroken.p99_us if costs.unbroken else None
             colour = colours.get(costs.variant)
@@ -553,7 +553,7 @@ def _plot_against_rate(sweep: Sweep, curves: Curves) -> tuple[Figure, Axes]:
     if panel.lines:
         panel.set_xscale("log")
         offered = FixedLocator([scene.rate or 0 for scene in sweep.rates])
-        panel.xaxis.set_major_locator(LogLocator(subs=(1, 2, 5)) if sweep._steps else offered)
+        panel.xaxis.set_major_locator(LogLocator(subs=(1, 2, 5)) if sweep.steps else offered)
         panel.xaxis.set_minor_locator(NullLocator())
         panel.xaxis.set_major_formatter(EngFormatter(sep=""))
     panel.set_xlabel(f"offered {sweep.noun}/s")

@@ -126,7 +126,7 @@ def _open_loop_columns() -> list[Column]:
         ("p50", lambda row: words.duration(row.response_us[0.5])),
         ("p90", lambda row: words.duration(row.response_us[0.9])),
         ("p99 (95 % interval)", lambda row: words.durations(row.p99_us)),
-        ("p99.9", lambda row: words.duration(row.overall._p999_us if row.overall else None)),
+        ("p99.9", lambda row: words.duration(row.overall.p999_us if row.overall else None)),
         ("slowest", _format_slowest),
         ("generator's delay, p50", lambda row: words.duration(row.send_delay_us.get(0.5))),
         BYTES,

@@ -77,7 +77,7 @@ def limit(judged: Judged, variant: str) -> Iterator[str]:
     """State a variant's highest listed rate, and whether noise decided it."""
     sweep = judged.evidence.sweep
     trials = judged.evidence.trials[variant]
-    if sweep._steps or trials.refutation or trials.rejection or not trials.passed_rate:
+    if sweep.steps or trials.refutation or trials.rejection or not trials.passed_rate:
         return
     if trials.failed:
         next_rate = f"{trials.failed.rate:,.0f}/s failed ({words.reason(trials.failed.failure)})"
@@ -103,7 +103,7 @@ def planning(judged: Judged, variant: str) -> Iterator[str]:
     elif trials.rejection:
         yield f"No rate to plan with was found for {name}: it {words.reason(trials.rejection)}."
     elif trials.refutation:
-        lower = remedies.rate(trials.sustained[0].rate / 2, is_ladder=bool(sweep._steps))
+        lower = remedies.rate(trials.sustained[0].rate / 2, is_ladder=bool(sweep.steps))
         yield f"No rate is shown to pass{within(sweep)} for {name}."
         yield "No rate to plan with was found, because sustained load failed."
         yield f"Look for pauses, or try {lower}."
@@ -121,7 +121,7 @@ def table(judged: Judged) -> Grid:
     if sweep.is_searched:
         headers = ["capacity in short windows", "share (95 %)", f"{sweep.noun}/s", "limited by"]
         format_cells = _searched_cells
-    elif sweep._steps:
+    elif sweep.steps:
         headers = ["capacity in short windows", f"{sweep.noun}/s, at least"]
         format_cells = _lower_bound_cells
     else:

@@ -272,7 +272,7 @@ def speed_notes(summary: Summary) -> Iterator[str]:
     """Warn if the machine's speed changed much during the run."""
     if coverage.machine(summary) == coverage.UNSTEADY:
         yield (
-            f"The machine's speed swung by a factor of {summary._swing:.1f} during the run, so the "
+            f"The machine's speed swung by a factor of {summary.swing:.1f} during the run, so the "
             "microseconds and rates may not repeat."
         )
 
@@ -323,7 +323,7 @@ def lost_call_notes(summary: Summary) -> Iterator[str]:
 
 
 def _unanswered_notes(summary: Summary) -> Iterator[str]:
-    if names := [words.way(name, summary.scenario.tls_owner) for name in summary._unanswered]:
+    if names := [words.way(name, summary.scenario.tls_owner) for name in summary.unanswered]:
         yield (
             f"No call to {words.listed(names)} was answered or acknowledged, so the figures time "
             "only your client's queue, and its messages may have been dropped."

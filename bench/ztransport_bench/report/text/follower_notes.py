@@ -70,7 +70,7 @@ def hops(variant: Variant, sweep: Sweep) -> list[Hop]:
 
 def notes(summary: Summary) -> Iterator[str]:
     """Warn of brokers that work on after their load, and of work that the CPU times leave out."""
-    findings = summary._followers
+    findings = summary.followers
     if findings.still_working:
         subject = _name_brokers(findings.still_working).capitalize()
         yield (
@@ -87,7 +87,7 @@ def notes(summary: Summary) -> Iterator[str]:
 
 def in_background(summary: Summary) -> str:
     """Name the other brokers that do much of the background work; empty if none does."""
-    numbers = summary._followers.in_background
+    numbers = summary.followers.in_background
     return f" Much of it is in {_name_brokers(numbers)}." if numbers else ""
 
 

@@ -21,7 +21,7 @@ def reason(evidence: Evidence, variant: str, failure: terms.Reason | None) -> st
     for load in evidence.trials[variant].sustained:
         if load.failure == failure:
             tails += [tail for tail in (load.costs.overall, load.costs.unbroken) if tail]
-    windows = missed_messages.Windows(window for tail in tails for window in tail._windows)
+    windows = missed_messages.Windows(window for tail in tails for window in tail.windows)
     fates = _count_by_fate(missed_messages.count_windows(windows, evidence.sweep.budget_s))
     return f"{words.percent(*failure.figures)} {words.listed(list(fates)) or failure.cause}"
 
@@ -29,7 +29,7 @@ def reason(evidence: Evidence, variant: str, failure: terms.Reason | None) -> st
 def sentences(summary: Summary, evidence: Evidence, variant: str, rate: float | None) -> list[str]:
     """Count a variant's misses at the judged rate, and in any other load that lost messages."""
     sweep = evidence.sweep
-    scenes = [*summary.scenes, *summary._sustained_loads]
+    scenes = [*summary.scenes, *summary.sustained_loads]
     scenes.sort(key=lambda scene: scene.rate != rate)  # The judged rate comes first.
     texts = []
     for scene in scenes:
@@ -59,12 +59,12 @@ def _count_by_load(
         count = missed_messages.Count(costs.offered, missed, stalled=0, failed=costs.failed)
         yield "the closed loop", count
     if tail := costs.unbroken:
-        count = missed_messages.count_windows(tail._windows, budget_s)
+        count = missed_messages.count_windows(tail.windows, budget_s)
         yield f"{tail.seconds:.3g} s of sustained load", count
     # A sustained load at a rate of its own is a scene without short windows.
-    is_only_sustained = any(scene is sustained for sustained in summary._sustained_loads)
+    is_only_sustained = any(scene is sustained for sustained in summary.sustained_loads)
     if costs.overall and not is_only_sustained:
-        yield "the short windows", missed_messages.count_windows(costs.overall._windows, budget_s)
+        yield "the short windows", missed_messages.count_windows(costs.overall.windows, budget_s)
 
 
 def _count_by_fate(count: missed_messages.Count) -> dict[str, int]:

@@ -56,7 +56,7 @@ def advice_of(summary: Summary, judged: Judged) -> Advice:
     if evidence.rate is None:
         main = list(_capacity_sentences(judged))
         # The table of a list of rates has each variant's reason.
-        remarks = list(ruled_out(judged)) if evidence.sweep._steps else []
+        remarks = list(ruled_out(judged)) if evidence.sweep.steps else []
     elif evidence.points:
         main = list(_rate_sentences(judged))
         remarks = [*_p99_evidence(judged), *ruled_out(judged)]
@@ -108,7 +108,7 @@ def _is_mostly_shed(evidence: Evidence) -> bool:
     for trials in evidence.trials.values():
         for trial in (*trials.short, *trials.sustained):
             shed += trial.tail.shed
-            rejected += trial.tail._rejected
+            rejected += trial.tail.rejected
     return 2 * shed > rejected
 
 
@@ -122,7 +122,7 @@ def _capacity_sentences(judged: Judged) -> Iterator[str]:
     for variant in evidence.needing_load:
         yield from capacity_text.planning(judged, variant)
         yield from capacity_text.limit(judged, variant)
-    if evidence.sweep._steps:
+    if evidence.sweep.steps:
         yield from capacity_text.shares(judged)
     elif has_verdict:
         yield from _cost_sentences(judged)
@@ -337,18 +337,18 @@ def _source(evidence: Evidence, variant: str, reason: terms.Reason) -> str:
 def _how_to_measure(summary: Summary, evidence: Evidence) -> Iterator[str]:
     """Name the options that measure what the question needs, if the run lacks it."""
     sweep = evidence.sweep
-    if evidence.rate is None and sweep._steps and not sweep.is_searched:
+    if evidence.rate is None and sweep.steps and not sweep.is_searched:
         budget_s = sweep.searched_s
         searched = f"a p99 of {words.duration(1e6 * budget_s)}" if budget_s else "no budget"
         yield f"The search for capacity followed {searched}: repeat the run with this --p99."
         return
     if evidence.is_offered or any(evidence.points[variant].unbroken for variant in evidence.able):
         return
-    if sweep._steps and all(point.fault for point in evidence.points.values()):
+    if sweep.steps and all(point.fault for point in evidence.points.values()):
         return  # The search has shown that a run at this rate would only overload every variant.
     option = "--rate"
     if evidence.rate:
-        option = remedies.rate(evidence.rate, is_ladder=bool(sweep._steps))
+        option = remedies.rate(evidence.rate, is_ladder=bool(sweep.steps))
     if summary.scenario.custom:
         yield f"For latency, repeat the run with {option}."
     elif sweep.workload == CLUSTER_ECHO:

@@ -60,7 +60,7 @@ def losses(summary: Summary, watched: Sequence[Scene]) -> list[str]:
 def no_loss(summary: Summary, watched: Sequence[Scene]) -> str:
     """Say that nothing was lost; empty if something was, or nothing was measured."""
     has_broken = any(map(summary.manifest.get, ("crashes", "has_raised", "lost_calls")))
-    if has_broken or summary._unanswered or not watched or losses(summary, watched):
+    if has_broken or summary.unanswered or not watched or losses(summary, watched):
         return ""
     clause = f"No {main_sweep(summary).singular_noun} failed"
     for scene in _all_scenes(summary):
@@ -70,7 +70,7 @@ def no_loss(summary: Summary, watched: Sequence[Scene]) -> str:
 
 
 def _all_scenes(summary: Summary) -> list[Scene]:
-    return [*summary.scenes, *summary._sustained_loads]
+    return [*summary.scenes, *summary.sustained_loads]
 
 
 def _limit(scene: Scene, costs: Costs) -> str:

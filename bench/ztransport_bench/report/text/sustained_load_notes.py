@@ -29,7 +29,7 @@ def observed(evidence: Evidence, variant: str) -> Iterator[str]:
         opening = f"In {tail.seconds:.3g} s of sustained load at {load.rate:,.0f}/s"
         yield f"{opening}, {words.way(variant, evidence.sweep.tls_owner)} {outcome}."
         if tail.is_cut:
-            planned = f"{tail._planned_s:.3g} s"
+            planned = f"{tail.planned_s:.3g} s"
             yield f"That load was shortened from {planned}: its messages must fit in memory."
         if load.doubt and not load.is_stalled:
             yield "It is too short to confirm a budget."
@@ -70,7 +70,7 @@ def _describe_outcome(tail: Tail, failure: terms.Reason | None) -> str:
     if not tail.count:
         return "completed nothing"
     if tail.lost:
-        counts = {"unanswered": tail.lost - tail._unsent, "unsent": tail._unsent}
+        counts = {"unanswered": tail.lost - tail.unsent, "unsent": tail.unsent}
         lost = words.listed([f"{count:,} {fate}" for fate, count in counts.items() if count])
         return f"left {lost}, and had {p99} for the rest"
     if failure and failure.cause == terms.SHEDS:
