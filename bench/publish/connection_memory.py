@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from publish import publishable, results
-from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.variants import CONTROLS
 from ztransport_bench.record import open_run
 from ztransport_bench.report.format import cells, words
 from ztransport_bench.stats import statistics as st
@@ -56,7 +56,7 @@ def _memory_bytes(summary: Summary) -> dict[str, int]:
     """Return each variant's memory at the stated rate, in the order of the page's tables."""
     sweep = main_sweep(summary)
     sizes = {}
-    for variant in sweep.by_choice(name for name in sweep.variants if name not in TWINS):
+    for variant in sweep.by_choice(name for name in sweep.variants if name not in CONTROLS):
         costs = sweep.stated.of(variant) if sweep.stated else None
         if not (costs and costs.server_memory_bytes):
             raise SystemExit(f"a run has no memory for {variant}: measure it again, with a --rate")

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from comparisons.zeebe import plan as zeebe
-from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.variants import CONTROLS
 from ztransport_bench.record import Record
 from ztransport_bench.report.format import words
 from ztransport_bench.report.text import conditions
@@ -22,7 +22,7 @@ def check_run(record: Path, summary: Summary, shown: Iterable[Scene]) -> None:
     _check_commit(record, summary.manifest)
     for scene in shown:
         for costs in scene.costs:
-            if costs.variant not in TWINS and costs.blocks_counted < BLOCKS_MIN:
+            if costs.variant not in CONTROLS and costs.blocks_counted < BLOCKS_MIN:
                 raise SystemExit(
                     f"{record} has too few blocks for a verdict: {costs.variant} in "
                     f"{scene.workload} has {costs.blocks_counted} usable, and needs {BLOCKS_MIN}. "

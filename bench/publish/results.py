@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from publish import answers
-from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.variants import CONTROLS
 from ztransport_bench.record import Record
 from ztransport_bench.report.format import cells, markdown, words
 from ztransport_bench.report.tables import added_costs, summary_tables, workload_tables
@@ -55,7 +55,7 @@ def main_table(summary: Summary, *, with_changes: bool) -> list[str]:
     sweep = main_sweep(summary)
     closed = [scene for scene in (sweep.closed, deep(summary)) if scene]
     columns = summary_tables.columns_of(sweep, closed)
-    variants = [name for name in summary_tables.rows_of(sweep, columns) if name not in TWINS]
+    variants = [name for name in summary_tables.rows_of(sweep, columns) if name not in CONTROLS]
     texts_by_title = {"": [_row_title(sweep, variant) for variant in variants]}
     all_cells = []
     for column in columns:
@@ -174,7 +174,7 @@ def table_from_columns(texts_by_title: dict[str, list[str]], text_column_count: 
 
 
 def _without_controls(sweep: Sweep) -> list[str]:
-    return sweep.by_choice([variant for variant in sweep.variants if variant not in TWINS])
+    return sweep.by_choice([variant for variant in sweep.variants if variant not in CONTROLS])
 
 
 def _caveats(sweep: Sweep) -> Iterator[str]:
@@ -208,7 +208,7 @@ def doubts(rows: Sequence[st.Costs]) -> Iterator[str]:
         yield f"**{lost:,} failed or got no reply.**"
 
 
-def ladder(result: Result) -> list[str]:
+def rate_sweep(result: Result) -> list[str]:
     """Return the paragraphs for a run of several rates: its answer, and each variant's capacity."""
     headers, rows = capacity_text.table(result.main)
     sweep = result.main.evidence.sweep

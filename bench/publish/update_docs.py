@@ -77,7 +77,7 @@ _LEAD_CHART = PAGE.with_name("lead.svg")
 _LEAD_TITLE = "The path, throughput, median latency and CPU time of each setup"
 _SIZES_CHART = PAGE.with_name("sizes.svg")
 _SIZES_TITLE = "Server CPU time against the size of a message, as a share of plaintext's"
-LADDER_CHARTS = {
+SWEEP_CHARTS = {
     PAGE.with_name("ladder-latency.svg"): "The p99 latency against the offered rate",
     PAGE.with_name("ladder-cores.svg"): "The server cores used against the offered rate",
 }
@@ -293,12 +293,12 @@ def _sections_of_run(record: Path, result: Result) -> list[tuple[Path, str]]:
         advice, *rest = curve.paragraphs(result)
         parts = [advice, f"![{_SIZES_TITLE}]({_SIZES_CHART.name})", *rest]
         return [(PAGE, _of_own_run("sizes", record, summary, parts))]
-    if _is_ladder(summary):
+    if _is_rate_sweep(summary):
         from ztransport_bench.report.charts.plots import MARKS, STEPS
 
-        images = [f"![{title}]({path.name})" for path, title in LADDER_CHARTS.items()]
+        images = [f"![{title}]({path.name})" for path, title in SWEEP_CHARTS.items()]
         marks = f"{MARKS} {STEPS}" if summary.steps else MARKS
-        parts = [*results.ladder(result), " ".join(images), marks]
+        parts = [*results.rate_sweep(result), " ".join(images), marks]
         return [(PAGE, _of_own_run("ladder", record, summary, parts))]
     if _is_only_grpc(summary):
         return [(PAGE, grpc(record, summary))] if grpc_scene(summary) else []
@@ -339,7 +339,7 @@ def _shown(summary: Summary) -> list[Scene]:
     if sizes := size_groups.sweeps_by_size(summary):
         return curve.scenes(sizes)
     main = main_sweep(summary)
-    if _is_ladder(summary):
+    if _is_rate_sweep(summary):
         return [main.rates[0]] if main.rates else []
     scenes = [main.stated, main.closed]
     for workload, _ in results.QUESTIONS.values():
@@ -349,7 +349,7 @@ def _shown(summary: Summary) -> list[Scene]:
     return [scene for scene in scenes if scene]
 
 
-def _is_ladder(summary: Summary) -> bool:
+def _is_rate_sweep(summary: Summary) -> bool:
     return len(summary.manifest["scenario"].get("rates_asked", ())) > 1
 
 
@@ -365,9 +365,9 @@ def _charts_of_run(summary: Summary) -> Iterator[tuple[Path, str]]:
         if by_size := size_charts.chart(sizes, statistics.SERVER_CPU):
             yield _SIZES_CHART, _svg(by_size, "sizes", _SIZES_TITLE)
         return
-    if _is_ladder(summary):
+    if _is_rate_sweep(summary):
         figures = plots.latency(sweep), plots.cores(sweep)
-        for (path, title), figure in zip(LADDER_CHARTS.items(), figures, strict=True):
+        for (path, title), figure in zip(SWEEP_CHARTS.items(), figures, strict=True):
             yield path, _svg(figure, path.stem, title)
         return
     if chart := grpc_chart(summary):

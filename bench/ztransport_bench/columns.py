@@ -136,7 +136,7 @@ def _matches(columns: Mapping[str, Column], conditions: list[tuple[str, object]]
 def _windows_of(run: Run) -> list[Window]:
     """List the windows that get a row."""
     steps = [window for window in run.rows if window.staircase]
-    sustained_loads = [window for window in run.rows if window.unbroken]
+    sustained_loads = [window for window in run.rows if window.is_sustained]
     return [*st.measured(run), *steps, *sustained_loads]
 
 
@@ -166,7 +166,7 @@ def _build_row(window: Window, scene: Scene | None) -> dict[str, object]:
         histogram = window.histogram(kind)
         for name, share in SHARES.items():
             row[f"{kind}_{name}_us"] = _float_or_nan(histograms.percentile_us(histogram, share))
-    row["unbroken"] = window.unbroken
+    row["unbroken"] = window.is_sustained
     row["staircase"] = window.staircase
     return row
 

@@ -10,7 +10,7 @@ from ztransport_bench.stats import statistics
 NGINX = "proxy-tls:nginx"
 CPU_US = {"plain": 20, "tls": 24, NGINX: 40}
 ONE_RATE = {1_000: (1, 1, 2)}
-LADDER = {**ONE_RATE, 2_000: (2, 2, 7), 4_000: (7, 8, 20)}
+RATE_SWEEP = {**ONE_RATE, 2_000: (2, 2, 7), 4_000: (7, 8, 20)}
 """The latency in ms of each variant of `CPU_US`, by rate. The budget is 5 ms."""
 DISTURBED = {"valid": False, "reasons": ["load: other programs took 45 % of the cores"]}
 
@@ -21,7 +21,7 @@ def measured(name, block, rate, times_ms, seconds=0.2):
     return window(name, block, workload="custom", count=round(rate * seconds), **own) | facts
 
 
-def unbroken(rate, slow_ms=1, name="tls"):
+def sustained(rate, slow_ms=1, name="tls"):
     return measured(name, 5, rate, [1] * 90 + [slow_ms] * 10, seconds=20) | {"unbroken": True}
 
 

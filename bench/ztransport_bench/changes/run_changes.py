@@ -284,7 +284,7 @@ def is_above_stated(summary: Summary, scene: Scene) -> bool:
 
     At such a rate, some variant has no idle time left.
     """
-    if not (scene.rate and summary.scenario.ladder):
+    if not (scene.rate and summary.scenario.is_rate_sweep):
         return False
     stated = sweep_of(summary, scene.workload).stated
     return stated is not None and scene.rate > (stated.rate or 0)
@@ -437,8 +437,8 @@ def pair_sustained_loads(
     differ. They can still be compared, because they share their handler. Targets do not.
     """
     old_run, new_run = runs
-    old_loads = [window for window in old_run.rows if window.unbroken]
-    new_loads = [window for window in new_run.rows if window.unbroken]
+    old_loads = [window for window in old_run.rows if window.is_sustained]
+    new_loads = [window for window in new_run.rows if window.is_sustained]
     has_targets = bool(new_run.scenario.targets)
     partners = workload_matching.match_workloads(old_run.manifest, new_run.manifest)
     for after in new_loads:
@@ -458,7 +458,7 @@ def pair_sustained_loads(
 
 def _is_near_saturation(summary: Summary, window: Window) -> bool:
     """Whether `--rate auto` chose a window's rate, and that is close to the variant's capacity."""
-    if not summary.scenario.ladder:
+    if not summary.scenario.is_rate_sweep:
         return False
     decision = decide(summary, sweep=sweep_of(summary, window.workload))
     capacity = decision.capacity.get(window.variant)

@@ -10,7 +10,7 @@ from ztransport_bench.plan.workloads import SINGLE_RATE, VERDICT_BLOCKS, Profile
 
 BLOCKS = (24, 12, VERDICT_BLOCKS)
 """Beyond the first count, longer windows narrow an interval as much, and keep the record small."""
-_WITHOUT_PROXY = (variants.PLAIN, variants.TWINS[0], variants.TLS)
+_WITHOUT_PROXY = (variants.PLAIN, variants.CONTROLS[0], variants.TLS)
 
 
 def longer_plans(profile: Profile) -> list[Profile]:

@@ -53,7 +53,7 @@ class Scenario:
     """The rates of `--rate`."""
     latency_rate: float | None = None
     """The profile's rate for measuring latency. A slow workload is offered less."""
-    ladder: bool = False
+    is_rate_sweep: bool = False
     """Whether the run chose `rates_asked` itself, for `--rate auto`."""
     staircases: Mapping[str, Record] = field(default_factory=dict)
     """By workload, the length of the capacity search's windows, and each variant's first rate."""
@@ -103,10 +103,13 @@ class Scenario:
         return any(target.get("pids") for target in self.targets)
 
 
-_KEYS = frozenset(scenario_field.name for scenario_field in fields(Scenario))
+_OTHER_KEYS = {"is_rate_sweep": "ladder"}
+_MEMBERS = {_OTHER_KEYS.get(member.name, member.name): member.name for member in fields(Scenario)}
+"""The name of each member of `Scenario`, by its stored key."""
 
 
 def scenario_of(manifest: Record) -> Scenario:
     """Read a manifest's scenario. It is not cached, because a run updates its manifest."""
-    stored = manifest["scenario"].items()
-    return Scenario(**{key: value for key, value in stored if key in _KEYS and value is not None})
+    stored = manifest["scenario"]
+    members = {name: stored[key] for key, name in _MEMBERS.items() if stored.get(key) is not None}
+    return Scenario(**members)

@@ -50,7 +50,7 @@ class Window:
     generation: int
     variant: str
     workload: str
-    unbroken: bool = False
+    is_sustained: bool = False
     """Whether this is a sustained load, which ends a run."""
     staircase: bool = False
     """Whether this is a step of the search for capacity."""
@@ -96,7 +96,7 @@ class Window:
     @classmethod
     def of(cls, stored: Record) -> Window:
         """Read a line that meets the schema."""
-        members = {name: stored[name] for name in _MEMBERS if name in stored}
+        members = {name: stored[key] for key, name in _MEMBERS.items() if key in stored}
         if between := members.get("between"):
             members["between"] = Between(between["seconds"], between["cpu_s"])
         if followers := members.get("followers"):
@@ -115,7 +115,7 @@ class Window:
     @property
     def is_in_round(self) -> bool:
         """Whether the other variants have a window under the same load, to pair with."""
-        return not (self.unbroken or self.staircase)
+        return not (self.is_sustained or self.staircase)
 
     def histogram(self, kind: str) -> Histogram | None:
         """Decode one of `histograms.KINDS`; None if it is missing or empty. Raises BenchError."""
@@ -126,7 +126,13 @@ class Window:
         return self.of(self.stored | members)
 
 
-_MEMBERS = tuple(member.name for member in fields(Window) if member.name != "stored")
+_OTHER_KEYS = {"is_sustained": "unbroken"}
+_MEMBERS = {
+    _OTHER_KEYS.get(member.name, member.name): member.name
+    for member in fields(Window)
+    if member.name != "stored"
+}
+"""The name of each member of `Window`, by its stored key."""
 
 
 def _read_followers(stored: Record) -> Followers:

@@ -98,7 +98,7 @@ def _added_figures(costs: Costs) -> dict[str, Any]:
 
 def _sustained_figures(costs: Costs) -> dict[str, Any]:
     """Return the figures of sustained load, under their released prefix "unbroken"."""
-    if not costs.unbroken:
+    if not costs.sustained:
         return {}
     names = ("seconds", "p99_us", "slowest_us", "lost", "server_cpu_us")
-    return {f"unbroken_{name}": getattr(costs.unbroken, name) for name in names}
+    return {f"unbroken_{name}": getattr(costs.sustained, name) for name in names}

@@ -1,8 +1,8 @@
 """A run's figures as `bench report --json` prints them.
 
 Each table lists the keys of one kind of object, in their order. Programs read these keys, so they
-keep their names and meanings. A key's value is the attribute of that name, converted by the
-function beside it.
+keep their names and meanings. A key's value is the attribute of that name, or the one in
+`_ATTRIBUTES`, converted by the function beside it.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from ztransport_bench.result import Result
 __all__ = ["capacity", "decision", "of"]
 
 Convert = Callable[[Any], Any]
+_ATTRIBUTES = {"unbroken": "sustained"}
 
 
 def _plain(*keys: str) -> dict[str, Convert]:
@@ -28,7 +29,10 @@ def _object(table: Mapping[str, Convert]) -> Convert:
     def convert(source: object) -> dict[str, Any] | None:
         if source is None:
             return None
-        return {key: convert_value(getattr(source, key)) for key, convert_value in table.items()}
+        return {
+            key: convert_value(getattr(source, _ATTRIBUTES.get(key, key)))
+            for key, convert_value in table.items()
+        }
 
     return convert
 

@@ -62,7 +62,7 @@ def tabulated_scenes(summary: Summary, sweep: Sweep) -> list[Scene]:
     """Return the results that have a cell in the summary's tables."""
     if summary.scenario.sizes:
         return summary.scenes
-    if summary.scenario.ladder:
+    if summary.scenario.is_rate_sweep:
         return sweep.rates
     scenes = [*main_closed_scenes(summary, sweep), sweep.stated]
     if not is_default_run(summary, sweep):
@@ -93,7 +93,7 @@ def _is_stuck(scene: Scene) -> bool:
 def without_hidden_rough_scenes(summary: Summary, sweep: Sweep) -> Summary:
     """A rough figure that the summary does not show must not cast doubt on the others."""
     shown = [sweep.stated, *workload_tables.closed_scenes(summary, sweep)]
-    if not summary.scenario.ladder:
+    if not summary.scenario.is_rate_sweep:
         shown += tabulated_scenes(summary, sweep)
     scenes = []
     for scene in summary.scenes:

@@ -115,7 +115,7 @@ def _tables(result: Result) -> list[RankedTable]:
     grid = summary_tables.grouped(sweep, kept, Grid(headers, rows))
     capacities = Table(grid, capacity_text.brief_remark(judged.evidence.sweep), [])
     # Next to a capacity, the throughput at one concurrency would only be a second answer.
-    others = tables[1:] if result.summary.scenario.ladder else tables
+    others = tables[1:] if result.summary.scenario.is_rate_sweep else tables
     return [(capacities, Rank.ESSENTIAL), *((table, Rank.EXTRA) for table, _ in others)]
 
 
@@ -171,7 +171,7 @@ def _footer(result: Result, tables: Sequence[RankedTable], notes: Sequence[str])
     watched = selection.watched_scenes(summary, sweep)
     tabulated = selection.tabulated_scenes(summary, sweep)
     relevant = selection.without_hidden_rough_scenes(summary, sweep)
-    has_latency = not (result.sizes or summary.scenario.ladder)
+    has_latency = not (result.sizes or summary.scenario.is_rate_sweep)
     setting = [
         summary_warnings.no_loss(summary, watched),
         *conditions.brief_setting(relevant, sweep, tabulated),

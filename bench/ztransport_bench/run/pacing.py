@@ -128,7 +128,7 @@ class Pacing:
 
     def remaining_s(self) -> float:
         """Estimate the time until the last block ends, for the progress line."""
-        if self._profile.is_ladder:
+        if self._profile.is_rate_sweep:
             return max(0.0, self._left_s, self._search_end - self._clock())
         if self._profile.duration_s:
             return max(self._later_s, self.allowed_s())

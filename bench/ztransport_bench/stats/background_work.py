@@ -34,7 +34,7 @@ CPU_S_MIN = 0.02
 
 def background_share(windows: Sequence[Window], manifest: Record) -> float:
     """Return the share of the server's CPU time that fell between windows; 0 if it is ordinary."""
-    short_windows = [window for window in windows if window.between and not window.unbroken]
+    short_windows = [window for window in windows if window.between and not window.is_sustained]
     between_s = sum(window.between.cpu_s for window in short_windows if window.between)
     if not short_windows or between_s <= _ordinary_cpu_s(short_windows, manifest):
         return 0.0

@@ -31,7 +31,7 @@ def machine(summary: Summary) -> str:
     if summary.throttled:
         return "throttled"
     # A search for capacity repeats no window, so a single disturbed one would make it look busy.
-    if not summary.scenario.ladder:
+    if not summary.scenario.is_rate_sweep:
         sweep = main_sweep(summary)
         scenes = filter(None, (sweep.stated, sweep.closed))
         if any(scene.rough and not has_late_client(summary, scene) for scene in scenes):
@@ -104,7 +104,7 @@ def fault(summary: Summary) -> str | None:
 
 def _required_scenes(summary: Summary) -> list[Scene]:
     """List the results that must be valid. The higher rates of `--rate auto` are meant to fail."""
-    if not summary.scenario.ladder:
+    if not summary.scenario.is_rate_sweep:
         return summary.scenes
     # The rates ascend, so in reverse the lowest one overwrites the others.
     lowest = {(scene.workload, scene.load): scene for scene in reversed(summary.scenes)}

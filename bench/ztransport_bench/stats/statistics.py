@@ -22,7 +22,7 @@ from statistics import median_low
 from typing import Any
 
 from ztransport_bench.host.placement import ROLES
-from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS, REFERENCE
+from ztransport_bench.plan.variants import CONTROLS, EDGE, GATEWAY_TLS, REFERENCE
 from ztransport_bench.record import Record, Run, histograms, validity
 from ztransport_bench.record.histograms import Histogram
 from ztransport_bench.record.limits import Limits, limits_of
@@ -45,6 +45,8 @@ from ztransport_bench.stats.tails import Tail
 from ztransport_bench.stats.terms import CARRIED, NOT_MEASURED
 
 __all__ = [
+    "CONTROL_1",
+    "CONTROL_2",
     "CPU",
     "CRYPTO",
     "FLOOR",
@@ -62,13 +64,11 @@ __all__ = [
     "PROXY_PLAIN",
     "PROXY_TLS",
     "ROLES",
+    "SECOND_CONTROL",
     "SERVER_CPU",
     "THROUGHPUT",
     "TLS",
     "TOTAL",
-    "TWIN",
-    "TWIN_1",
-    "TWIN_2",
     "Comparison",
     "Costs",
     "Scene",
@@ -81,8 +81,7 @@ __all__ = [
 ]
 
 PLAIN = "plain"
-TWIN_1 = "plain-twin-1"
-TWIN_2 = "plain-twin-2"
+CONTROL_1, CONTROL_2 = CONTROLS
 TLS = "tls"
 MTLS = "mtls"
 PROXY_PLAIN = "proxy-plain:"
@@ -96,7 +95,7 @@ METRICS = {"open": (CPU, SERVER_CPU, P50, P90, P99), "closed": (CPU, SERVER_CPU,
 # The kinds of comparison.
 TOTAL = "total"  # a variant against the baseline
 FLOOR = "noise floor"  # the first control against plaintext
-TWIN = "second twin"  # the second control against plaintext
+SECOND_CONTROL = "second twin"  # against plaintext
 HOP = "hop"  # a proxy without TLS against plaintext
 CRYPTO = "crypto"  # TLS in the process against plaintext
 PROXIED = "proxied crypto"  # a proxy with TLS against the same proxy without
@@ -156,7 +155,7 @@ class Costs:
     the gRPC or HTTP statuses that are no success, by name.
 
     The `added_` figures are the paired differences from plaintext. In open loop, `overall` pools
-    the interleaved windows with none left out, and `unbroken` is the variant's sustained load. At
+    the interleaved windows with none left out, and `sustained` is the variant's sustained load. At
     high priority, the p99 of `overall` leaves out the disturbed windows.
     """
 
@@ -198,7 +197,7 @@ class Costs:
     added_p50_us: Estimate | None = None
     added_p90_us: Estimate | None = None
     overall: Tail | None = None
-    unbroken: Tail | None = None
+    sustained: Tail | None = None
     state: str = NOT_MEASURED
     """Carried, saturated, overloaded or not measured. Sustained load decides the overload."""
     followers_cpu_us: float | None = None
@@ -391,7 +390,7 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
     sustained_loads = [
         _summarise_sustained_load(run, window, limits)
         for window in run.rows
-        if window.unbroken and scene_key(window) not in by_scene
+        if window.is_sustained and scene_key(window) not in by_scene
     ]
 
     return Summary(
@@ -442,7 +441,7 @@ def _with_state(costs: Costs, scene: Scene, peak: Estimate | None, manifest: Rec
     """Judge whether a variant carried a scene's load. `peak` is its closed-loop throughput."""
     if not (scene.rate and costs.overall):  # A closed loop offers only what the server carries.
         return replace(costs, state=CARRIED if costs.completed else NOT_MEASURED)
-    if (costs.unbroken or costs.overall).has_lost_server:
+    if (costs.sustained or costs.overall).has_lost_server:
         return replace(costs, state=NOT_MEASURED, is_overloaded=False)
     share_of_peak = scene.rate / peak.median if peak else 0.0
     cpu_us = costs.server_cpu_us.median if costs.server_cpu_us else 0.0
@@ -453,7 +452,7 @@ def _with_state(costs: Costs, scene: Scene, peak: Estimate | None, manifest: Rec
     exceeds_peak = states.exceeds_peak(share_of_peak, scene.workload, manifest["scenario"])
     is_behind = falls_behind or exceeds_peak
     # A sustained load overrules the short windows.
-    is_overloaded = costs.unbroken.is_overloaded if costs.unbroken else is_behind
+    is_overloaded = costs.sustained.is_overloaded if costs.sustained else is_behind
     state = states.classify(
         is_overloaded=is_overloaded,
         is_measured=costs.completed > 0,
@@ -533,9 +532,9 @@ def _summarise_scene(run: Run, windows: Sequence[Window], limits: Limits) -> Sce
 
     comparisons: list[Comparison] = []
     floors: dict[str, float | None] = {}
-    has_control = TWIN_1 in rows and PLAIN in rows
+    has_control = CONTROL_1 in rows and PLAIN in rows
     for metric in METRICS[load]:
-        control = rows[TWIN_1].over(rows[PLAIN], metric) if has_control else None
+        control = rows[CONTROL_1].over(rows[PLAIN], metric) if has_control else None
         floors[metric] = intervals.noise_floor(control)
         comparisons += _compare_variants(metric, rows, baseline, control)
 
@@ -564,14 +563,14 @@ def _summarise_sustained_load(run: Run, window: Window, limits: Limits) -> Scene
     # The run's windows are left out, or this one would be found in them and counted twice.
     scene = _summarise_scene(replace(run, windows=[]), [window], limits)
     # `p99_us` is that of short windows, and there were none at this rate.
-    all_costs = [replace(costs, unbroken=costs.overall, p99_us=None) for costs in scene.costs]
+    all_costs = [replace(costs, sustained=costs.overall, p99_us=None) for costs in scene.costs]
     return replace(scene, costs=all_costs)
 
 
 def _find_sustained_loads(run: Run, like: Window) -> list[Window]:
     """Return the sustained loads with the variant, workload and rate of the window `like`."""
     key = scene_key(like)
-    loads = (window for window in run.rows if window.unbroken)
+    loads = (window for window in run.rows if window.is_sustained)
     return [load for load in loads if load.variant == like.variant and scene_key(load) == key]
 
 
@@ -601,7 +600,7 @@ def _is_disturbed(window: Window, manifest: Record, scenario: Scenario) -> bool:
     # Late sends would make a quiet machine look busy: the user's client is late by its own work,
     # and `--rate auto` offers too much on purpose.
     explains_late_sends = bool(scenario.client)
-    if scenario.ladder and window.rate_asked and window.count:
+    if scenario.is_rate_sweep and window.rate_asked and window.count:
         explains_late_sends |= metrics.is_overloaded([window], manifest)
     return validity.is_disturbed(window, ignores_late_sends=explains_late_sends)
 
@@ -652,7 +651,9 @@ def _compare_offloads(rows: Mapping[str, Row]) -> Iterator[Comparison]:
     if own_tls is None:
         return
     role = "gateway" if rows[own_tls].mean("gateway") else "broker"
-    control = rows[TWIN_1].over(rows[PLAIN], role) if TWIN_1 in rows and PLAIN in rows else None
+    control = (
+        rows[CONTROL_1].over(rows[PLAIN], role) if CONTROL_1 in rows and PLAIN in rows else None
+    )
     for name, row in rows.items():
         if name.startswith(PROXY_TLS) and (ratio := row.over(rows[own_tls], role)):
             verdict = intervals.verdict(ratio, control)
@@ -662,7 +663,7 @@ def _compare_offloads(rows: Mapping[str, Row]) -> Iterator[Comparison]:
 
 def _pairs_to_compare(variants: Sequence[str], baseline: str) -> list[tuple[str, str, str]]:
     """List (kind, numerator, denominator) for each pair of measured variants to compare."""
-    control_kinds = {TWIN_1: FLOOR, TWIN_2: TWIN}
+    control_kinds = {CONTROL_1: FLOOR, CONTROL_2: SECOND_CONTROL}
     pairs = [
         (control_kinds.get(name, TOTAL), name, baseline) for name in variants if name != baseline
     ]
@@ -825,7 +826,7 @@ class Row:
             service_us=_percentiles_us(service),
             send_delay_us=_percentiles_us(send_delay),
             overall=overall,
-            unbroken=tails.pool_windows(sustained_loads, self._manifest, limits),
+            sustained=tails.pool_windows(sustained_loads, self._manifest, limits),
             is_mostly_late=utilisation.get("is_overloaded", False),
             **outcomes,
             **utilisation,

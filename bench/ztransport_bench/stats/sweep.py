@@ -21,7 +21,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from ztransport_bench.plan.targets import SCHEMES
-from ztransport_bench.plan.variants import EDGE, GATEWAY_TLS, PLAIN, TWINS, VARIANTS
+from ztransport_bench.plan.variants import CONTROLS, EDGE, GATEWAY_TLS, PLAIN, VARIANTS
 from ztransport_bench.record import recorded_cores
 from ztransport_bench.record.scenario import Scenario
 from ztransport_bench.stats import intervals, staircase_steps
@@ -220,7 +220,7 @@ class Sweep:
         wanted = (st.PLAIN, st.TLS, st.MTLS, self._main_proxy, self.mesh)
         columns = [name for name in self.variants if name in wanted]
         for name in self.variants:
-            if len(columns) < COLUMNS_MAX and name not in wanted and name not in TWINS:
+            if len(columns) < COLUMNS_MAX and name not in wanted and name not in CONTROLS:
                 columns.append(name)
         return columns or self.variants  # A run may have nothing but controls.
 
@@ -338,7 +338,7 @@ def _choose_stated_scene(scenario: Scenario, open_loops: list[Scene]) -> Scene |
     stated = scenes[0] if scenes else None
     for scene in scenes:
         results = [costs for costs in scene.costs if costs.variant not in scenario.advisory]
-        if scenario.ladder:
+        if scenario.is_rate_sweep:
             if not _all_have_idle_time(results):
                 break
             stated = scene
@@ -359,7 +359,7 @@ def _all_have_idle_time(results: Sequence[Costs]) -> bool:
 
 def _all_carry(results: Sequence[Costs]) -> bool:
     """Whether all keep up in short windows, and CPU time can tell the encrypted variants apart."""
-    encrypted = [costs for costs in results if costs.variant not in (st.PLAIN, *TWINS)]
+    encrypted = [costs for costs in results if costs.variant not in (st.PLAIN, *CONTROLS)]
     if encrypted and all(costs.server_is_saturated for costs in encrypted):
         return False
     return not any(costs.is_behind for costs in results)

@@ -141,7 +141,7 @@ def _server_cpu_us(window: Window) -> float:
 
 def _without_final_wait(window: Window) -> Window:
     """Take the wait for a few unanswered messages out of a sustained load: it is no backlog."""
-    if not window.unbroken:
+    if not window.is_sustained:
         return window
     errors = window.errors
     lost = sum(errors.get(name, 0) for name in validity.OVERLOAD_ERRORS)

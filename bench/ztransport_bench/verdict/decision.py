@@ -43,7 +43,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NoReturn, TypeVar
 
-from ztransport_bench.plan.variants import GATEWAY_TLS, TWINS
+from ztransport_bench.plan.variants import CONTROLS, GATEWAY_TLS
 from ztransport_bench.stats import size_groups, terms
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import Sweep, main_sweep
@@ -194,7 +194,7 @@ def _comparable_scenes(summary: Summary, sweep: Sweep) -> list[Scene]:
     """Leave out an interrupted round, so that no variant wins by being first in it."""
     if summary.manifest["complete"]:
         return sweep.rates
-    names = [name for name in sweep.variants if name not in TWINS]
+    names = [name for name in sweep.variants if name not in CONTROLS]
     return [scene for scene in sweep.rates if all(map(scene.of, names))]
 
 
@@ -222,7 +222,7 @@ def _is_offered(scenes: Sequence[Scene], rate: float) -> bool:
 def _proven_rate(evidence: Evidence) -> float | None:
     """Return the rate to plan with, of the first recommended variant that had sustained load."""
     for name in evidence.choice.best:
-        if evidence.points[name].unbroken:
+        if evidence.points[name].sustained:
             return evidence.trials[name].sustained_rate
     return None
 

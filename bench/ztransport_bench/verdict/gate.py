@@ -81,7 +81,9 @@ def _variants_with_losses(summary: Summary, rate: float) -> list[str]:
     """List the variants whose messages failed, except advisory ones."""
     scenario = summary.scenario
     scenes = [*summary.scenes, *summary.sustained_loads] if summary.manifest["complete"] else []
-    if scenario.ladder:  # A search for capacity overloads on purpose, above the rate that it finds.
+    if (
+        scenario.is_rate_sweep
+    ):  # A search for capacity overloads on purpose, above the rate that it finds.
         scenes = [scene for scene in scenes if (scene.rate or 0) <= rate]
     names = list(crash_log.lost_calls(summary.manifest))
     for scene in scenes:
@@ -195,7 +197,7 @@ def judged_p99_us(summary: Summary, judged: Judged, costs: Costs, rate: float) -
         return math.inf
     if _exceeds_rejection_limit(judged.evidence, costs):
         return math.inf
-    sustained = costs.unbroken
+    sustained = costs.sustained
     if not (costs.overall and sustained and sustained.p99_us):
         return 0.0
     return missed_messages.p99_us(costs.overall.windows, sustained.windows, sustained.p99_us)

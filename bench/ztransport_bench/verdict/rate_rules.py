@@ -35,7 +35,7 @@ class Point:
     """A variant's latency and CPU use at one offered rate, NaN if unknown.
 
     `fault` is the cause for which it cannot carry that rate, and `doubt` why the run cannot tell.
-    `unbroken` is the sustained load that decided, which may have run at another rate.
+    `sustained` is the sustained load that decided, which may have run at another rate.
     """
 
     variant: str
@@ -47,7 +47,7 @@ class Point:
     cores: float = math.nan
     server_cores: float = math.nan
     doubt: str | None = None
-    unbroken: Tail | None = None
+    sustained: Tail | None = None
     figures: tuple[float, ...] = ()
     """The figures of the `fault` or `doubt`."""
     short_p99_us: tuple[float, float] = (math.nan, math.nan)
@@ -217,7 +217,7 @@ def _apply_sustained_load(point: Point, trials: Trials, rate: float) -> Point:
         return point
 
     if load.doubt and load.rate >= rate:
-        point = replace(point, unbroken=load.tail)
+        point = replace(point, sustained=load.tail)
         # A fault of the short windows stands, unless the machine stalled at this very rate.
         stalled_at_rate = load.is_stalled and load.rate == rate
         if point.fault and not stalled_at_rate:
@@ -225,7 +225,7 @@ def _apply_sustained_load(point: Point, trials: Trials, rate: float) -> Point:
         return _with_doubt(point, load.doubt.cause)
 
     p99_us = load.tail.p99_us or math.nan
-    under_load = _with_fault(replace(point, p99_high_us=p99_us, unbroken=load.tail), load.fault)
+    under_load = _with_fault(replace(point, p99_high_us=p99_us, sustained=load.tail), load.fault)
     if load.rate <= rate:
         return replace(under_load, p99_us=p99_us, p99_low_us=p99_us)
 
@@ -251,12 +251,12 @@ def with_shared_pauses(
 
     All variants run the same handler, so those windows would hide the same pause.
     """
-    all_loads_passed = all(point.judged(budget_s) == MEETS for point in points if point.unbroken)
+    all_loads_passed = all(point.judged(budget_s) == MEETS for point in points if point.sustained)
     if all_loads_passed and not is_refuted:
         return list(points)
     revised = []
     for point in points:
-        if not point.unbroken and point.judged(budget_s) == MEETS:
+        if not point.sustained and point.judged(budget_s) == MEETS:
             revised.append(_with_doubt(point, terms.NOT_SUSTAINED))
         else:
             revised.append(point)
@@ -307,7 +307,7 @@ def failed_by_noise(
     for point in failed:
         short = trials[point.variant].short
         is_late_or_overloaded = point.fault in (None, terms.OVERLOADED)
-        if point.unbroken or not is_late_or_overloaded or not short:
+        if point.sustained or not is_late_or_overloaded or not short:
             continue
         nearest = min(short, key=lambda trial: abs(trial.rate - rate))
         if nearest.doubt and nearest.doubt.cause in (terms.DISTURBED, terms.MOSTLY_KEPT_UP):
@@ -321,7 +321,7 @@ def failed_by_pause(failed: Sequence[Point]) -> list[str]:
     All variants run the same handler. It is chance if one load met its pause and another did not.
     """
     return [
-        point.variant for point in failed if point.unbroken and point.fault in (None, terms.MISSED)
+        point.variant for point in failed if point.sustained and point.fault in (None, terms.MISSED)
     ]
 
 

@@ -19,7 +19,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.variants import CONTROLS
 from ztransport_bench.plan.workloads import CONFIRMING_MESSAGES
 from ztransport_bench.record.validity import SATURATED_SHARE
 from ztransport_bench.stats import intervals, missed_messages, staircase_steps, terms
@@ -103,7 +103,7 @@ class Trials:
 def judge_variants(summary: Summary, sweep: Sweep) -> dict[str, Trials]:
     """Judge the windows of each variant but the controls, within the sweep's budget."""
     names = dict.fromkeys([*sweep.variants, *(step.variant for step in sweep.steps)])
-    return {name: _judge_variant(summary, sweep, name) for name in names if name not in TWINS}
+    return {name: _judge_variant(summary, sweep, name) for name in names if name not in CONTROLS}
 
 
 def _judge_variant(summary: Summary, sweep: Sweep, variant: str) -> Trials:
@@ -120,8 +120,8 @@ def _judge_variant(summary: Summary, sweep: Sweep, variant: str) -> Trials:
             short_tail = costs.overall
             failure = broken or _short_overload(costs) or excess_rejections
             short.append(_judge_short(sweep, Trial(scene.rate, costs, short_tail, failure)))
-        if costs.unbroken:
-            trial = Trial(scene.rate, costs, costs.unbroken, broken or excess_rejections)
+        if costs.sustained:
+            trial = Trial(scene.rate, costs, costs.sustained, broken or excess_rejections)
             sustained.append(_judge_sustained(sweep, trial, short_tail))
 
     passed_rate = max((trial.rate for trial in short if not trial.failure), default=0.0)

@@ -36,10 +36,10 @@ def due_at_rate(sweep: Sweep, points: Mapping[str, Point], noisy: Collection[str
     candidates = sweep.candidates(list(points))
     working = [name for name in candidates if points[name].fault not in terms.BROKEN]
     if sweep.has_targets:
-        return [name for name in working if not points[name].unbroken]
+        return [name for name in working if not points[name].sustained]
 
     # One load is enough, unless it was that of the choice for every hop, and has failed.
-    loaded = [name for name in candidates if points[name].unbroken]
+    loaded = [name for name in candidates if points[name].sustained]
     for name in loaded:
         if sweep.has_plaintext_inside(name) or points[name].judged(sweep.budget_s) != terms.MISSES:
             return []

@@ -10,7 +10,7 @@ from types import ModuleType
 import pytest
 
 import ztransport_bench
-from tests.support.bench_budgets import ONE_RATE, summary_of, unbroken
+from tests.support.bench_budgets import ONE_RATE, summary_of, sustained
 from tests.support.bench_results import in_full, result_of
 from ztransport_bench import proxies
 from ztransport_bench.host.cpu import Spent
@@ -263,7 +263,7 @@ def test_a_client_that_cannot_keep_up_is_named_and_the_check_cannot_tell():
 @pytest.mark.parametrize("custom", [{}, {"client": {"name": "jobs:client"}}])
 def test_a_clients_late_calls_are_no_sign_of_a_busy_machine(custom):
     late = {"valid": False, "reasons": ["generator-bound: send delay p99 3.0 ms > 2 ms"]}
-    load = unbroken(1_000, 19) | late
+    load = sustained(1_000, 19) | late
     result = result_of(summary_of(ONE_RATE, load, change=lambda one: one | late, custom=custom))
     text = " ".join(f"{answer.of(result)} {check_line.of(result)}".split())
     assert "Check cannot tell" in text

@@ -316,7 +316,7 @@ def test_a_p99_that_the_stalls_of_the_new_runs_machine_explain_is_no_regression(
     assert (bool(found.regressions), bool(found.doubts)) == (fails, not fails)
 
 
-def test_a_rate_that_a_stored_ladder_did_not_offer_a_variant_is_not_missing(record):
+def test_a_rate_that_a_stored_rate_sweep_did_not_offer_a_variant_is_not_missing(record):
     before, after = open_run(record), open_run(record)
     after.windows[:] = [
         one for one in after.windows if (one["variant"], one["rate_asked"]) != ("mtls", 110_000)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.stress.known_answers import burner, burning, refusing, waiting
-from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.variants import CONTROLS
 from ztransport_bench.record import Record
 from ztransport_bench.stats import statistics
 
@@ -53,14 +53,14 @@ def windows(burn: float, seed: int) -> Iterator[Record]:
 def test_injected_cpu_cost_is_detected_and_identical_variants_rarely_differ() -> None:
     runs = burning.repeats(list(windows(burning.BURN_SHARE, SEED)), rate=1.0)
     summaries = [statistics.summarise(run) for run in runs]
-    burn, twin = (
+    burn, control = (
         [one for one in (burning.ratio(summary, name) for summary in summaries) if one is not None]
-        for name in (burning.BURNED.name, TWINS[1])
+        for name in (burning.BURNED.name, CONTROLS[1])
     )
-    assert len(burn) == len(twin) == burning.REPEATS
+    assert len(burn) == len(control) == burning.REPEATS
     assert all(one.ratio.blocks == 12 for one in burn)
     assert sum(one.is_resolved for one in burn) >= 36, f"seed {SEED}"
-    assert sum(one.is_resolved for one in twin) <= burning.CALLED_DIFFERENT_MAX, f"seed {SEED}"
+    assert sum(one.is_resolved for one in control) <= burning.CALLED_DIFFERENT_MAX, f"seed {SEED}"
 
 
 def test_the_predicted_p99_of_a_stalled_server_matches_a_simulated_schedule() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import ztransport_bench
-from tests.support.bench_budgets import DISTURBED, ONE_RATE, measured, summary_of, unbroken
+from tests.support.bench_budgets import DISTURBED, ONE_RATE, measured, summary_of, sustained
 from tests.support.bench_results import in_full, result_of
 from ztransport_bench.host.errors import HandlerError
 from ztransport_bench.plan.planning import profile_of
@@ -100,14 +100,14 @@ def test_a_short_sustained_load_can_still_refute_a_budget():
 
 
 def test_a_message_that_was_never_sent_is_not_called_unanswered():
-    summary = summary_of(ONE_RATE, unbroken(1_000) | {"errors": {"Unsent": 7, "Unanswered": 2}})
+    summary = summary_of(ONE_RATE, sustained(1_000) | {"errors": {"Unsent": 7, "Unanswered": 2}})
     assert "left 2 unanswered and 7 unsent" in budget.recommendation(result_of(summary))
 
 
 @pytest.mark.parametrize(("cpu_s", "share"), [(0.0056, 0.5), (0.001, 0)])
 def test_every_output_names_background_work_but_not_an_idle_nodes_timers(cpu_s, share):
     between = {"between": {"seconds": 0.4, "cpu_s": cpu_s}}
-    summary = summary_of(ONE_RATE, unbroken(1_000), change=lambda window: window | between)
+    summary = summary_of(ONE_RATE, sustained(1_000), change=lambda window: window | between)
     for text in (
         str(answer.of(result_of(summary))),
         details(result_of(summary)),
@@ -132,7 +132,7 @@ def test_closing_a_windows_connections_and_streams_is_no_background_work(pattern
 
 
 def test_background_work_that_fills_a_core_may_be_piling_up():
-    full = unbroken(1_000) | {"cpu_us": {"broker": 950}}
+    full = sustained(1_000) | {"cpu_us": {"broker": 950}}
     between = {"between": {"seconds": 1, "cpu_s": 1}}
     summary = summary_of(ONE_RATE, full, change=lambda window: window | between)
     assert "may be piling up" in budget.recommendation(result_of(summary))
@@ -157,7 +157,7 @@ def test_a_real_servers_background_work_pause_and_leak_are_recorded_and_drawn():
 
 def test_tables_chart_and_advice_show_the_same_p99_and_set_the_sustained_one_apart():
     stalls = [measured("tls", block, 1_000, [3] * 20) | DISTURBED for block in range(6)]
-    summary = summary_of(ONE_RATE, *stalls, unbroken(1_000, 4))
+    summary = summary_of(ONE_RATE, *stalls, sustained(1_000, 4))
     page, advice = in_full(result_of(summary)), budget.advice(result_of(summary), 1_000, 5)
     assert "3.0 ms (3.0 to 3.0)" in details(result_of(summary))
     assert " 1.0 ms  3.0 ms  3.0 ms " in advice

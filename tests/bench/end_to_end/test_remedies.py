@@ -91,7 +91,7 @@ def test_the_remedy_for_a_failed_trial_makes_it_pass(given, values):
             {"sizes": "8,64"},
             {"payload": "shop:make"},
         ),
-        (lambda _: remedies.rate(500, is_ladder=True), {"rate": "auto"}, {"rate": 500}),
+        (lambda _: remedies.rate(500, is_rate_sweep=True), {"rate": "auto"}, {"rate": 500}),
     ],
 )
 def test_the_remedy_in_a_report_is_accepted(remedy, given, values):

@@ -41,7 +41,7 @@ def summary_of(costs: dict[str, float], blocks: int = 6, **changes: object) -> S
     return statistics.summarise(Run(Path("made"), made, windows))
 
 
-TWINS = {"plain": 4.0, "plain-twin-1": 4.01, "plain-twin-2": 4.0}
+CONTROLS = {"plain": 4.0, "plain-twin-1": 4.01, "plain-twin-2": 4.0}
 
 
 ADVICE = "\nUse TLS in the process"
@@ -57,9 +57,9 @@ def test_a_run_without_a_valid_pair_of_tls_and_plaintext_measurements_reports_no
 
 
 def test_caveats_report_an_unfinished_run_and_identical_control_variants_that_differ() -> None:
-    clean = summary_of({**TWINS, "tls": 5.0})
+    clean = summary_of({**CONTROLS, "tls": 5.0})
     assert conditions.caveats(result_of(clean)) == []
-    noisy = summary_of({**TWINS, "plain-twin-2": 4.4, "tls": 5.0}, complete=False)
+    noisy = summary_of({**CONTROLS, "plain-twin-2": 4.4, "tls": 5.0}, complete=False)
     unfinished, control = conditions.caveats(result_of(noisy))
     assert "not finished" in unfinished
     assert "second control differs by 10 %" in control
@@ -78,14 +78,14 @@ def test_the_full_report_has_every_variant_workload_and_cost_component(run_path:
 
 
 def test_verbose_tables_use_the_same_wording_as_the_summary_and_no_internal_json_labels() -> None:
-    text = verbose.details(result_of(summary_of({**TWINS, "tls": 4.001, "mtls": 5.0})))
+    text = verbose.details(result_of(summary_of({**CONTROLS, "tls": 4.001, "mtls": 5.0})))
     assert " tie (" in next(line for line in text.splitlines() if line.startswith("| TLS in"))
     assert " +25 % (" in next(line for line in text.splitlines() if line.startswith("| mutual"))
     assert not re.search("resolved|twin", text)
 
 
 def test_invalid_windows_are_listed_with_their_reason_below_the_table() -> None:
-    windows = [window(variant, block) for block in range(6) for variant in (*TWINS, "tls")]
+    windows = [window(variant, block) for block in range(6) for variant in (*CONTROLS, "tls")]
     windows.append(window("tls", 6, count=0, reasons=["proxy died: nginx was ended by SIGKILL"]))
     text = verbose.details(evaluate(Run(Path("made"), manifest(), windows)))
     assert "invalid, TLS in the process: proxy died (1)" in text
@@ -93,7 +93,7 @@ def test_invalid_windows_are_listed_with_their_reason_below_the_table() -> None:
 
 
 def test_the_table_has_a_cpu_column_for_a_proxy_only_if_a_proxy_ran() -> None:
-    plain = variant_tables.costs(summary_of({**TWINS, "tls": 5.0}).scenes[0])
+    plain = variant_tables.costs(summary_of({**CONTROLS, "tls": 5.0}).scenes[0])
     assert "server proxy" not in plain.headers
     windows = [window("proxy-plain:nginx", 0)]
     scene = statistics.summarise(Run(Path("made"), manifest(), windows)).scenes[0]

@@ -219,7 +219,7 @@ def test_the_variants_share_a_few_rates_that_other_runs_have_too(most, rates):
 
 
 @pytest.mark.parametrize(("peak", "lowest_of_0_6_0"), [(480, 180), (950, 350), (1_900, 710)])
-def test_a_slow_server_shares_a_rate_with_its_ladder_of_0_6_0(peak, lowest_of_0_6_0):
+def test_a_slow_server_shares_a_rate_with_its_rate_sweep_of_0_6_0(peak, lowest_of_0_6_0):
     profile = profile_of(Settings(rate="auto", p99="10ms", variant="tls", size=64))
 
     def offer(place, seconds):

@@ -61,7 +61,7 @@ def test_sustained_load_lasts_20_seconds_unless_the_user_or_the_rate_needs_anoth
     rate, given, seconds
 ):
     profile = profile_of(Settings(rate=rate, **given))
-    assert calibration.unbroken_window_s(profile, rate) == pytest.approx(seconds)
+    assert calibration.sustained_window_s(profile, rate) == pytest.approx(seconds)
 
 
 def test_the_seconds_that_the_user_gave_stay_in_one_window():
@@ -71,7 +71,7 @@ def test_the_seconds_that_the_user_gave_stay_in_one_window():
 
 
 @pytest.mark.parametrize(
-    ("count", "lost", "unbroken_us", "p99_us"),
+    ("count", "lost", "sustained_us", "p99_us"),
     [
         (1_000, 0, 7, 7),
         (999, 0, 7, 9),
@@ -81,9 +81,9 @@ def test_the_seconds_that_the_user_gave_stay_in_one_window():
     ],
 )
 def test_the_fixtures_p99_is_not_lowered_by_few_samples_or_lost_requests(
-    count, lost, unbroken_us, p99_us
+    count, lost, sustained_us, p99_us
 ):
-    costs = SimpleNamespace(unbroken=SimpleNamespace(count=count, lost=lost, p99_us=unbroken_us))
+    costs = SimpleNamespace(sustained=SimpleNamespace(count=count, lost=lost, p99_us=sustained_us))
     assert (
         Cost(Cell("custom", "tls"), {"open": costs}, {"open_response_p99_us": 9}).p99_us == p99_us
     )

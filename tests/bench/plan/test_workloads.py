@@ -35,7 +35,7 @@ def test_every_profile_names_existing_variants_and_workloads_and_has_a_plaintext
     for profile in workloads.load_profiles().values():
         assert len(variants.resolved(profile.variants, {})) == len(profile.variants)
         assert all(workloads.workload(name) for name in profile.workloads)
-        assert {variants.PLAIN, variants.TWINS[0]} <= set(profile.variants)
+        assert {variants.PLAIN, variants.CONTROLS[0]} <= set(profile.variants)
 
 
 def test_the_standard_profile_keeps_its_26_variants() -> None:

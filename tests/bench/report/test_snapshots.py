@@ -16,7 +16,7 @@ from ztransport_bench.stats import statistics
 
 STORED = ROOT / "tests/compat"
 RECORDS = sorted(path.parent for path in STORED.glob("stored-*/*/manifest.json"))
-SUSTAINED = budgets.unbroken(1_000)
+SUSTAINED = budgets.sustained(1_000)
 CRASH = {
     "variant": "tls",
     "cause": "broker ended with status 9",
@@ -49,9 +49,9 @@ def default_run():
 SYNTHETIC = {
     "within the budget": lambda: gate(SUSTAINED),
     "no sustained load": gate,
-    "pause under sustained load": lambda: gate(budgets.unbroken(1_000, 19)),
+    "pause under sustained load": lambda: gate(budgets.sustained(1_000, 19)),
     "pause on a busy machine": lambda: gate(
-        budgets.unbroken(1_000, 19), change=lambda window: window | budgets.DISTURBED
+        budgets.sustained(1_000, 19), change=lambda window: window | budgets.DISTURBED
     ),
     "crash": lambda: gate(SUSTAINED, facts={"crashes": [CRASH]}),
     "exception": lambda: gate(facts={"has_raised": True, "complete": False}),
@@ -63,9 +63,9 @@ SYNTHETIC = {
     "rejections": lambda: gate(change=lambda window: window | {"rejected": window["count"]}),
     "overloaded": lambda: gate(SUSTAINED, change=only_with(budgets.NGINX, seconds=0.5)),
     "too few blocks": lambda: gate(change=lambda window: window | {"block": 0}),
-    "several rates": lambda: gate(budgets.unbroken(2_000), rates=budgets.LADDER),
+    "several rates": lambda: gate(budgets.sustained(2_000), rates=budgets.RATE_SWEEP),
     "targets": lambda: gate(
-        budgets.unbroken(1_000, 19, "plain"), SUSTAINED, rates={1_000: (1, 1)}, targets=TARGETS
+        budgets.sustained(1_000, 19, "plain"), SUSTAINED, rates={1_000: (1, 1)}, targets=TARGETS
     ),
     "two choices": default_run,
     "two choices with a budget": lambda: choices.summary_of(

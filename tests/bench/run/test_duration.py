@@ -87,7 +87,7 @@ def test_a_long_run_has_everything_and_longer_sustained_load():
     long = plan("10min", **OWN)
     assert (long.variants, long.steps) == (usual.variants, usual.steps)
     assert long.blocks > usual.blocks
-    assert long.unbroken_s() > usual.unbroken_s()
+    assert long.sustained_s() > usual.sustained_s()
 
 
 def test_what_the_user_named_is_never_dropped():
@@ -243,8 +243,8 @@ def test_a_budget_with_nothing_to_compare_gets_the_time_as_sustained_load(
 ):
     run = VirtualRun(60, variant=variant, p99="20ms")
     blocks_s = run.seconds(monkeypatch)
-    assert least_s <= run._profile.unbroken_s(2_000) <= most_s
-    assert blocks_s + run._profile.unbroken_s(2_000) == pytest.approx(60, rel=0.15)
+    assert least_s <= run._profile.sustained_s(2_000) <= most_s
+    assert blocks_s + run._profile.sustained_s(2_000) == pytest.approx(60, rel=0.15)
     assert run.count("block") >= 6
 
 
@@ -358,13 +358,13 @@ def gate(duration, rate, *, is_gate=True, **settings):
 def test_a_gate_without_time_for_300_messages_is_refused_with_a_time_that_has_them(settings):
     with pytest.raises(BenchError, match="--check needs 300 messages") as error:
         gate("80s", 2, **settings)
-    assert 2 * gate(shortest_in(error), 2, **settings).unbroken_s(2) > 300
+    assert 2 * gate(shortest_in(error), 2, **settings).sustained_s(2) > 300
 
 
 def test_a_run_that_is_no_gate_keeps_its_duration_at_a_low_rate():
-    assert gate("1min", 4, variant="tls", is_gate=False).unbroken_s(4) == 20
+    assert gate("1min", 4, variant="tls", is_gate=False).sustained_s(4) == 20
 
 
 @pytest.mark.parametrize("length", [{}, {"seconds": 5, "blocks": 1}])
 def test_without_a_duration_a_budget_gets_the_messages_that_confirm_it(length):
-    assert 10 * plan(None, rate=10, p99="50ms", **length).unbroken_s(10) > 300
+    assert 10 * plan(None, rate=10, p99="50ms", **length).sustained_s(10) > 300

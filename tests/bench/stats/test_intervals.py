@@ -83,8 +83,8 @@ def test_a_three_percent_difference_is_detected_and_false_positives_are_rare():
 def test_a_tie_is_reported_only_if_the_whole_confidence_interval_is_within_five_percent(
     estimate, control, finding
 ):
-    twin = control and Estimate(*control, 12, 12)
-    assert intervals.finding(Estimate(*estimate, 12, 12), twin) == finding
+    noise = control and Estimate(*control, 12, 12)
+    assert intervals.finding(Estimate(*estimate, 12, 12), noise) == finding
 
 
 @pytest.mark.parametrize(

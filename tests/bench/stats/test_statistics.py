@@ -98,12 +98,12 @@ def in_one_scene(seed: int, factors: Mapping[str, float], noise: float, blocks: 
 
 @pytest.mark.slow
 def test_an_injected_five_percent_cost_is_detected_and_identical_variants_rarely_differ() -> None:
-    twins = {"plain": 1.0, "plain-twin-1": 1.0, "plain-twin-2": 1.0}
+    controls = {"plain": 1.0, "plain-twin-1": 1.0, "plain-twin-2": 1.0}
     found, false_positives = 0, 0
     for seed in range(40):
-        scene = in_one_scene(seed, {**twins, "tls": 1.05}, noise=0.015, blocks=12).scenes[0]
+        scene = in_one_scene(seed, {**controls, "tls": 1.05}, noise=0.015, blocks=12).scenes[0]
         found += scene.find(statistics.CRYPTO, statistics.CPU)[0].is_resolved
-        false_positives += scene.find(statistics.TWIN, statistics.CPU)[0].is_resolved
+        false_positives += scene.find(statistics.SECOND_CONTROL, statistics.CPU)[0].is_resolved
     assert found == 40
     assert false_positives <= 3
 

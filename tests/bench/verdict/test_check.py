@@ -8,13 +8,13 @@ import pytest
 from tests.support.bench_budgets import (
     CPU_US,
     DISTURBED,
-    LADDER,
     NGINX,
     ONE_RATE,
+    RATE_SWEEP,
     measured,
     run_of,
     summary_of,
-    unbroken,
+    sustained,
 )
 from tests.support.bench_results import result_of
 from tests.support.tree import ROOT
@@ -32,7 +32,7 @@ def line_of(*arguments, facts=None, **options):
 
 
 def test_one_encrypted_variant_within_the_budget_passes():
-    line = line_of({1_000: (1, 1, 9)}, unbroken(1_000))
+    line = line_of({1_000: (1, 1, 9)}, sustained(1_000))
     assert line.startswith("Check passed: TLS in the process")
 
 
@@ -47,17 +47,17 @@ def test_plaintext_within_the_budget_does_not_stand_in_for_encryption():
 
 
 def test_a_pause_under_sustained_load_fails_although_the_other_variants_had_no_such_load():
-    assert line_of(ONE_RATE, unbroken(1_000, 19)).startswith("Check failed: TLS in the process")
+    assert line_of(ONE_RATE, sustained(1_000, 19)).startswith("Check failed: TLS in the process")
 
 
 def test_a_failure_on_a_busy_machine_names_that_doubt():
-    line = line_of(ONE_RATE, unbroken(1_000, 19), change=lambda one: one | DISTURBED)
+    line = line_of(ONE_RATE, sustained(1_000, 19), change=lambda one: one | DISTURBED)
     assert line.startswith("Check failed")
     assert "not quiet" in line
 
 
 def test_a_busy_machine_is_no_excuse_for_a_server_that_needs_several_cores():
-    load = unbroken(1_000, 19)
+    load = sustained(1_000, 19)
     load["cpu_us"] = load["cpu_us"] | {"broker": 8_000}
     line = line_of(ONE_RATE, load, change=lambda one: one | DISTURBED)
     assert line.endswith("A message took 8.0 ms of server CPU time.")
@@ -70,7 +70,7 @@ def test_too_few_blocks_cannot_tell():
 
 
 def test_an_unfinished_run_cannot_tell():
-    line = line_of(ONE_RATE, unbroken(1_000), facts={"complete": False})
+    line = line_of(ONE_RATE, sustained(1_000), facts={"complete": False})
     assert line.startswith("Check cannot tell: the run is not finished")
 
 
@@ -78,12 +78,12 @@ def test_failed_messages_fail_even_in_a_variant_that_is_not_recommended():
     def lose(one):
         return one | {"errors": {"UNAVAILABLE": 1}} if one["variant"] == NGINX else one
 
-    line = line_of(ONE_RATE, unbroken(1_000), change=lose)
+    line = line_of(ONE_RATE, sustained(1_000), change=lose)
     assert line.startswith("Check failed: messages failed with TLS at nginx.")
 
 
 @pytest.mark.parametrize("budget_s", [None, 0.005])
-@pytest.mark.parametrize("rates", [ONE_RATE, LADDER, {1_000: (1,)}])
+@pytest.mark.parametrize("rates", [ONE_RATE, RATE_SWEEP, {1_000: (1,)}])
 def test_rejections_alone_fail(rates, budget_s):
     line = line_of(rates, change=lambda one: one | {"rejected": one["count"]}, budget_s=budget_s)
     assert line.startswith("Check failed: 100 % of the replies were rejections")
@@ -92,29 +92,29 @@ def test_rejections_alone_fail(rates, budget_s):
 @pytest.mark.parametrize("rates", [[1_000], [1_000, 2_000]])
 @pytest.mark.parametrize(("slow_ms", "result"), [(1, "passed"), (19, "failed")])
 def test_plaintext_alone_is_judged_by_its_rate_and_budget(rates, slow_ms, result):
-    loads = (unbroken(rate, slow_ms, "plain") for rate in rates)
+    loads = (sustained(rate, slow_ms, "plain") for rate in rates)
     assert line_of(dict.fromkeys(rates, (1,)), *loads).startswith(f"Check {result}: plaintext")
 
 
 @pytest.mark.parametrize(("slow_ms", "result"), [(1, "passed"), (19, "failed")])
 def test_every_running_endpoint_must_meet_the_budget(slow_ms, result):
-    loads = unbroken(1_000, slow_ms, "plain"), unbroken(1_000)
+    loads = sustained(1_000, slow_ms, "plain"), sustained(1_000)
     assert line_of({1_000: (1, 1)}, *loads, **TARGETS).startswith(f"Check {result}: ")
 
 
 def test_a_pass_states_the_length_of_its_sustained_load():
-    load = unbroken(1_000) | {"seconds": 38, "seconds_asked": 38}
+    load = sustained(1_000) | {"seconds": 38, "seconds_asked": 38}
     assert line_of({1_000: (1, 1)}, load).endswith(", in 38 s of sustained load.")
 
 
 def test_a_pass_of_several_endpoints_states_their_shortest_sustained_load():
-    loads = unbroken(1_000, 1, "plain") | {"seconds": 6, "seconds_asked": 6}, unbroken(1_000)
+    loads = sustained(1_000, 1, "plain") | {"seconds": 6, "seconds_asked": 6}, sustained(1_000)
     line = line_of({1_000: (1, 1)}, *loads, **TARGETS)
     assert line.endswith(", in at least 6 s of sustained load.")
 
 
 def test_among_several_rates_the_line_names_the_one_that_passed():
-    assert "carried 2,000 messages a second" in line_of(LADDER, unbroken(2_000))
+    assert "carried 2,000 messages a second" in line_of(RATE_SWEEP, sustained(2_000))
 
 
 @pytest.mark.parametrize("name", ["pair", "rejections", "record"])
@@ -132,7 +132,7 @@ def test_one_endpoint_that_cannot_tell_keeps_the_others_from_passing():
         is_slow = (one["variant"], one["block"]) == ("plain", 0)
         return measured("plain", 0, 1_000, [9] * 200) if is_slow else one
 
-    line = line_of({1_000: (1, 1)}, unbroken(1_000), change=slow_once, **TARGETS)
+    line = line_of({1_000: (1, 1)}, sustained(1_000), change=slow_once, **TARGETS)
     assert line.startswith("Check cannot tell: ")
 
 
@@ -142,7 +142,7 @@ def test_one_endpoint_that_cannot_tell_keeps_the_others_from_passing():
 )
 def test_the_continuation_of_a_sustained_load_counts_with_it(more, result):
     following = measured("tls", 5, 1_000, [1] * 200) | more
-    load = unbroken(1_000) | {"shed": 150, "continuations": [following]}
+    load = sustained(1_000) | {"shed": 150, "continuations": [following]}
     assert line_of(ONE_RATE, load).startswith(f"Check {result}")
 
 
@@ -197,7 +197,7 @@ KILLED = {
     ],
 )
 def test_a_killed_server_fails_and_is_not_called_overloaded(errors, reasons, state, is_sustained):
-    last = unbroken(1_000) if is_sustained else measured("tls", 5, 1_000, [1] * 200)
+    last = sustained(1_000) if is_sustained else measured("tls", 5, 1_000, [1] * 200)
     run = run_of({1_000: (1, 1)}, last | {"errors": errors, "reasons": reasons})
     run.manifest["crashes"] = [KILLED] * len(reasons)
     result = evaluate(run)
@@ -224,14 +224,14 @@ def targets_of(*schemes):
 def test_a_cheaper_target_in_plaintext_is_only_the_baseline_of_an_encrypted_one(
     schemes, recommended, rates
 ):
-    loads = unbroken(max(rates), 1, "plain"), unbroken(1_000)
+    loads = sustained(max(rates), 1, "plain"), sustained(1_000)
     result = evaluate(run_of(rates, *loads, targets=targets_of(*schemes)))
     assert (result.main.recommended, result.check.result) == ((recommended,), "passed")
 
 
 @pytest.mark.parametrize("rates", [{1_000: (1, 1)}, {1_000: (1, 1), 2_000: (1, 9)}])
 def test_plaintext_does_not_replace_an_encrypted_target_that_misses_its_budget(rates):
-    loads = unbroken(max(rates), 1, "plain"), unbroken(1_000, 19)
+    loads = sustained(max(rates), 1, "plain"), sustained(1_000, 19)
     result = evaluate(run_of(rates, *loads, targets=targets_of("zt", "zts")))
     assert (result.main.recommended, result.check.result) == ((), "failed")
     assert "No target" not in str(answer.of(result))

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from tests.support.bench_budgets import LADDER, ONE_RATE, summary_of, unbroken
+from tests.support.bench_budgets import ONE_RATE, RATE_SWEEP, summary_of, sustained
 from tests.support.bench_results import result_of
 from ztransport_bench.report import budget, export
 from ztransport_bench.stats import coverage
@@ -17,11 +17,11 @@ def rejecting(window, share=1.0):
     return window | {"rejected": round(share * window["count"])}
 
 
-@pytest.mark.parametrize("rates", [ONE_RATE, LADDER])
+@pytest.mark.parametrize("rates", [ONE_RATE, RATE_SWEEP])
 @pytest.mark.parametrize("budget_s", [0.005, None])
 @pytest.mark.parametrize("where", ["short", "sustained", "short and sustained"])
 def test_the_answer_begins_with_the_rejections_and_their_remedy(rates, budget_s, where):
-    loads = [rejecting(unbroken(1_000))] if "sustained" in where else []
+    loads = [rejecting(sustained(1_000))] if "sustained" in where else []
     change = rejecting if "short" in where else dict
     summary = summary_of(rates, *loads, change=change, budget_s=budget_s)
     for rate in (None, 500, 1_000):
@@ -49,5 +49,5 @@ def test_a_server_that_sheds_everything_is_advised_a_lower_rate():
 
 def test_rejections_among_accepted_messages_still_confirm_a_rate():
     mostly = partial(rejecting, share=0.9)
-    summary = summary_of(ONE_RATE, mostly(unbroken(1_000)), change=mostly)
+    summary = summary_of(ONE_RATE, mostly(sustained(1_000)), change=mostly)
     assert decide(summary).sustained_rate == 1_000

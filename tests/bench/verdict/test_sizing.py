@@ -20,7 +20,7 @@ def flat(text):
 
 @pytest.mark.parametrize(("rate", "servers"), [(1_000, None), (1_001, 2), (9_000, 9), (9_001, 10)])
 def test_above_the_rate_to_plan_with_the_advice_estimates_the_servers(rate, servers):
-    result = result_of(budgets.summary_of(budgets.ONE_RATE, budgets.unbroken(1_000)))
+    result = result_of(budgets.summary_of(budgets.ONE_RATE, budgets.sustained(1_000)))
     text = flat(budget.advice(result, rate, 5))
     estimate = re.search(r"needs about (\d+) such servers\. That is an estimate", text)
     assert (int(estimate[1]) if estimate else None) == servers
@@ -28,7 +28,7 @@ def test_above_the_rate_to_plan_with_the_advice_estimates_the_servers(rate, serv
 
 
 def test_a_sustained_load_that_misses_the_readers_budget_gives_no_estimate():
-    result = result_of(budgets.summary_of(budgets.ONE_RATE, budgets.unbroken(1_000, 4)))
+    result = result_of(budgets.summary_of(budgets.ONE_RATE, budgets.sustained(1_000, 4)))
     assert "such servers" in flat(budget.advice(result, 9_000, 5))
     assert "such servers" not in flat(budget.advice(result, 9_000, 3))
 

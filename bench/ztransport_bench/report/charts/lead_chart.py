@@ -18,7 +18,7 @@ from matplotlib.figure import Figure
 from matplotlib.patches import FancyBboxPatch
 
 from ztransport_bench.plan import topology
-from ztransport_bench.plan.variants import MTLS, PLAIN, TLS, TWINS, VARIANTS
+from ztransport_bench.plan.variants import CONTROLS, MTLS, PLAIN, TLS, VARIANTS
 from ztransport_bench.record import recorded_cores
 from ztransport_bench.report.charts import plots, style
 from ztransport_bench.report.format import cells, words
@@ -88,11 +88,11 @@ def _draw(summary: Summary, *, is_narrow: bool) -> Figure | None:
     sweep = main_sweep(summary)
     if sweep.has_targets or sweep.stated is None or sweep.asks_capacity:
         return None
-    if summary.scenario.sizes or summary.scenario.ladder:
+    if summary.scenario.sizes or summary.scenario.is_rate_sweep:
         return None
     table_columns = summary_tables.columns_of(sweep, [sweep.closed] if sweep.closed else [])
     table_rows = summary_tables.rows_of(sweep, table_columns)
-    variants = [name for name in table_rows if name in VARIANTS and name not in TWINS]
+    variants = [name for name in table_rows if name in VARIANTS and name not in CONTROLS]
     if len(variants) < 2:
         return None
 

@@ -17,7 +17,7 @@ from matplotlib.patches import Patch
 from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, NullLocator
 
 from ztransport.cli._terminal import printable
-from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.variants import CONTROLS
 from ztransport_bench.report.charts import style
 from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.tables import added_costs
@@ -117,7 +117,7 @@ def _additions(sweep: Sweep, metric: str) -> dict[str, _Addition]:
     additions = {}
     for variant in sweep.by_choice(sweep.variants):
         us = added_costs.added_us(sweep.stated, variant, metric)
-        if variant not in TWINS and us and us.has_verdict:
+        if variant not in CONTROLS and us and us.has_verdict:
             is_wide = added_costs.is_noise(sweep.stated, variant, metric)
             additions[variant] = _Addition(us, is_wide)
     return additions
@@ -274,7 +274,9 @@ def _throughput_text(scene: Scene, variant: str) -> str:
 def percentiles(sweep: Sweep) -> Figure:
     """Plot each variant's latency by percentile, at the rate that the summary states."""
     all_costs = sweep.stated.costs if sweep.stated else []
-    shown = [costs for costs in all_costs if costs.variant not in TWINS and not costs.is_overloaded]
+    shown = [
+        costs for costs in all_costs if costs.variant not in CONTROLS and not costs.is_overloaded
+    ]
     curves = {}
     for number, costs in enumerate(shown):
         # The variants stand side by side, so that their intervals do not cover each other.
@@ -498,7 +500,7 @@ def _draw_budget_and_sustained_loads(panel: Axes, sweep: Sweep, colours: Mapping
         panel.text(0.01, budget_us, label, transform=edges, ha="left", va="bottom", fontsize=9)
     for scene in (*sweep.rates, *sweep.sustained_loads):
         for costs in scene.costs:
-            p99_us = costs.unbroken.p99_us if costs.unbroken else None
+            p99_us = costs.sustained.p99_us if costs.sustained else None
             colour = colours.get(costs.variant)
             if p99_us and colour:
                 heights_us.append(p99_us)
@@ -537,7 +539,7 @@ def _curves_by_rate(sweep: Sweep, value: Callable[[Costs], Estimate | None]) -> 
     """Return each variant's `value` at the offered rates, without the controls."""
     curves = {}
     for variant in sweep.by_choice(sweep.variants):
-        if variant in TWINS:
+        if variant in CONTROLS:
             continue
         points = []
         for scene in sweep.rates:

@@ -30,8 +30,8 @@ VERMILION = "#d55e00"
 PURPLE = "#cc79a7"
 WAY_COLOURS = {
     st.PLAIN: BLACK,
-    st.TWIN_1: GREY,
-    st.TWIN_2: GREY,
+    st.CONTROL_1: GREY,
+    st.CONTROL_2: GREY,
     st.TLS: BLUE,
     st.MTLS: SKY,
     GATEWAY_TLS: ORANGE,
@@ -50,8 +50,8 @@ MARKERS = {
     st.PROXY_MESH: "s",
     st.PROXY_MTLS: "P",
     st.PROXY_SIDECARS: "X",
-    st.TWIN_1: "v",
-    st.TWIN_2: "<",
+    st.CONTROL_1: "v",
+    st.CONTROL_2: "<",
 }
 STYLE: dict[Any, Any] = {
     "font.size": 9,

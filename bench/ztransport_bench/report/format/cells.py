@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable
 from decimal import ROUND_CEILING, ROUND_FLOOR, Context
 from typing import NamedTuple
 
-from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.variants import CONTROLS
 from ztransport_bench.report.format import words
 from ztransport_bench.stats import intervals, terms
 from ztransport_bench.stats import statistics as st
@@ -81,7 +81,7 @@ def _judged_cell(scene: Scene, variant: str, metric: str) -> Cell:
     if metric == st.P99 and not scene.has_high_priority:
         return Cell(figure, interval=p99_interval(scene.of(variant)))
     baseline = figure_of(scene.of(scene.baseline), metric)
-    if variant in (scene.baseline, *TWINS):
+    if variant in (scene.baseline, *CONTROLS):
         return Cell(figure)
     if not baseline or scene.obstacle(scene.baseline):
         return Cell(figure)

@@ -122,8 +122,8 @@ def way(variant: str, tls_owner: str = "") -> str:
     short_proxy_name = proxy_name.split(" ")[-1]  # "relay" for "the built-in relay"
     display_names = {
         st.PLAIN: "plaintext",
-        st.TWIN_1: "plaintext (control)",
-        st.TWIN_2: "plaintext (second control)",
+        st.CONTROL_1: "plaintext (control)",
+        st.CONTROL_2: "plaintext (second control)",
         st.TLS: f"TLS in {tls_owner or 'the process'}",
         st.MTLS: f"mutual TLS in {tls_owner or 'the process'}",
         GATEWAY_TLS: "TLS in the gateway",

@@ -76,9 +76,9 @@ def brief(sweep: Sweep, is_ready: IsReady = always_ready, wanted: Sequence[str] 
     """Like `by_variant`, for the terminal. The control has a row only if it is unlike plaintext."""
     columns = columns_of(sweep, [sweep.closed] if sweep.closed else [], is_brief=True)
     variants = rows_of(sweep, columns)
-    if st.PLAIN in variants and st.TWIN_1 in variants and not _control_differs(columns):
-        variants.remove(st.TWIN_1)
-    variants = most_relevant(sweep, variants, [*wanted, st.TWIN_1])
+    if st.PLAIN in variants and st.CONTROL_1 in variants and not _control_differs(columns):
+        variants.remove(st.CONTROL_1)
+    variants = most_relevant(sweep, variants, [*wanted, st.CONTROL_1])
     texts, all_cells = _texts_by_heading(sweep, columns, variants, is_ready)
     return Table(_grid(sweep, variants, texts), "", all_cells)
 
@@ -86,9 +86,9 @@ def brief(sweep: Sweep, is_ready: IsReady = always_ready, wanted: Sequence[str] 
 def _control_differs(columns: Sequence[Column]) -> bool:
     """Whether the control's interval excludes plaintext by more than a tie allows."""
     for scene, metric, _ in columns:
-        if scene.obstacle(st.TWIN_1) != scene.obstacle(st.PLAIN):
+        if scene.obstacle(st.CONTROL_1) != scene.obstacle(st.PLAIN):
             return True
-        comparison = scene.between(st.TWIN_1, st.PLAIN, metric)
+        comparison = scene.between(st.CONTROL_1, st.PLAIN, metric)
         if comparison is None or (metric == st.P99 and not scene.has_high_priority):
             continue
         ratio = comparison.ratio
@@ -231,7 +231,7 @@ def latency_metrics(sweep: Sweep, scenes: Sequence[Scene], *, is_brief: bool = F
     """
     tail = tail_metric(scenes)
     has_p99 = any(cells.figure_of(costs, st.P99) for scene in scenes for costs in scene.costs)
-    is_stated = is_brief and any(costs.unbroken for scene in scenes for costs in scene.costs)
+    is_stated = is_brief and any(costs.sustained for scene in scenes for costs in scene.costs)
     if tail == st.P90 and has_p99 and (sweep.budget_s or (sweep.has_users_code and not is_stated)):
         return [st.P50, st.P90, st.P99]
     return [st.P50, tail]
@@ -246,7 +246,7 @@ def _has_content(column: Column) -> bool:
 
 def rows_of(sweep: Sweep, columns: Sequence[Column]) -> list[str]:
     """List the variants that get a row, grouped by the hops that they encrypt."""
-    variants = [variant for variant in _variants_in(columns) if variant != st.TWIN_2]
+    variants = [variant for variant in _variants_in(columns) if variant != st.CONTROL_2]
     if st.MTLS in variants and not sweep.has_targets and _is_mutual_tls_like_tls(columns):
         variants.remove(st.MTLS)
     return sweep.by_choice(variants)
@@ -284,7 +284,7 @@ def row_name(sweep: Sweep, variant: str) -> str:
     """Name a variant as the summary's rows and its advice do."""
     if sweep.has_targets or words.proxy(variant):
         return words.way(variant, sweep.tls_owner)
-    if variant == st.TWIN_1:
+    if variant == st.CONTROL_1:
         return "plaintext again (control)"
     return words.brief_way(variant, sweep.tls_owner)
 

@@ -76,7 +76,7 @@ def costs(scene: Scene) -> Grid:
         columns += _cpu_columns(scene)
     if any(row.server_memory_bytes for row in scene.costs):
         columns.append(_MEMORY)
-    if any(row.unbroken for row in scene.costs):
+    if any(row.sustained for row in scene.costs):
         columns.append(_sustained_column("p99", "p99_us"))
         columns.append(_sustained_column("server CPU", "server_cpu_us"))
     columns += _state_columns(scene)
@@ -152,12 +152,12 @@ def _cpu_columns(scene: Scene) -> list[Column]:
 
 
 def _sustained_column(title: str, field: str) -> Column:
-    return f"sustained {title}", lambda row: words.duration(getattr(row.unbroken, field, None))
+    return f"sustained {title}", lambda row: words.duration(getattr(row.sustained, field, None))
 
 
 def _format_slowest(row: Costs) -> str:
     """Format the slowest request of the short windows and the sustained load together."""
-    tails = (row.overall, row.unbroken)
+    tails = (row.overall, row.sustained)
     slowest_us = [tail.slowest_us for tail in tails if tail and tail.slowest_us]
     return words.duration(max(slowest_us, default=None))
 

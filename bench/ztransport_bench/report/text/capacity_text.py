@@ -103,7 +103,7 @@ def planning(judged: Judged, variant: str) -> Iterator[str]:
     elif trials.rejection:
         yield f"No rate to plan with was found for {name}: it {words.reason(trials.rejection)}."
     elif trials.refutation:
-        lower = remedies.rate(trials.sustained[0].rate / 2, is_ladder=bool(sweep.steps))
+        lower = remedies.rate(trials.sustained[0].rate / 2, is_rate_sweep=bool(sweep.steps))
         yield f"No rate is shown to pass{within(sweep)} for {name}."
         yield "No rate to plan with was found, because sustained load failed."
         yield f"Look for pauses, or try {lower}."

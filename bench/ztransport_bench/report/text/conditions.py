@@ -490,7 +490,7 @@ def _failed_window_notes(summary: Summary) -> Iterator[str]:
 def _control_notes(summary: Summary) -> Iterator[str]:
     """Report the first difference that was found for the second control, which should have none."""
     for scene in summary.scenes:
-        for comparison in scene.find(st.TWIN, st.SERVER_CPU):
+        for comparison in scene.find(st.SECOND_CONTROL, st.SERVER_CPU):
             if comparison.is_resolved:
                 size = words.percent(comparison.ratio.median - 1)
                 yield f"The second control differs by {size}: distrust differences of that size."

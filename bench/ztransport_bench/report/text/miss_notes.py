@@ -20,7 +20,7 @@ def reason(evidence: Evidence, variant: str, failure: terms.Reason | None) -> st
     tails = []
     for load in evidence.trials[variant].sustained:
         if load.failure == failure:
-            tails += [tail for tail in (load.costs.overall, load.costs.unbroken) if tail]
+            tails += [tail for tail in (load.costs.overall, load.costs.sustained) if tail]
     windows = missed_messages.Windows(window for tail in tails for window in tail.windows)
     fates = _count_by_fate(missed_messages.count_windows(windows, evidence.sweep.budget_s))
     return f"{words.percent(*failure.figures)} {words.listed(list(fates)) or failure.cause}"
@@ -58,7 +58,7 @@ def _count_by_load(
         missed = costs.failed + costs.unfinished
         count = missed_messages.Count(costs.offered, missed, stalled=0, failed=costs.failed)
         yield "the closed loop", count
-    if tail := costs.unbroken:
+    if tail := costs.sustained:
         count = missed_messages.count_windows(tail.windows, budget_s)
         yield f"{tail.seconds:.3g} s of sustained load", count
     # A sustained load at a rate of its own is a scene without short windows.

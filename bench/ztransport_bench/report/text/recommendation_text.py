@@ -144,7 +144,7 @@ def _rate_sentences(judged: Judged) -> Iterator[str]:
             if not sweep.has_targets:
                 break
     for variant in evidence.able:
-        if not evidence.points[variant].unbroken:
+        if not evidence.points[variant].sustained:
             yield from sustained_load_notes.caveat(evidence, variant)
             break
 
@@ -169,7 +169,7 @@ def _choice_sentences(judged: Judged) -> Iterator[str]:
 def _most_tested(judged: Judged) -> str:
     """Of several variants that tie, the one that had sustained load has the most to report."""
     points = judged.evidence.points
-    return max(judged.recommended, key=lambda variant: bool(points[variant].unbroken))
+    return max(judged.recommended, key=lambda variant: bool(points[variant].sustained))
 
 
 def _p99_evidence(judged: Judged) -> Iterator[str]:
@@ -342,13 +342,13 @@ def _how_to_measure(summary: Summary, evidence: Evidence) -> Iterator[str]:
         searched = f"a p99 of {words.duration(1e6 * budget_s)}" if budget_s else "no budget"
         yield f"The search for capacity followed {searched}: repeat the run with this --p99."
         return
-    if evidence.is_offered or any(evidence.points[variant].unbroken for variant in evidence.able):
+    if evidence.is_offered or any(evidence.points[variant].sustained for variant in evidence.able):
         return
     if sweep.steps and all(point.fault for point in evidence.points.values()):
         return  # The search has shown that a run at this rate would only overload every variant.
     option = "--rate"
     if evidence.rate:
-        option = remedies.rate(evidence.rate, is_ladder=bool(sweep.steps))
+        option = remedies.rate(evidence.rate, is_rate_sweep=bool(sweep.steps))
     if summary.scenario.custom:
         yield f"For latency, repeat the run with {option}."
     elif sweep.workload == CLUSTER_ECHO:

@@ -31,7 +31,7 @@ def payload_function(workload: str) -> str:
     return f"--payload MODULE:FUNCTION with unique ids, and no {option}"
 
 
-def rate(rate: float, *, is_ladder: bool) -> str:
+def rate(rate: float, *, is_rate_sweep: bool) -> str:
     """Name the option for one rate, which `--rate auto` excludes."""
     option = f"--rate {rate:.0f}"
-    return f"{option} in place of --rate auto" if is_ladder else option
+    return f"{option} in place of --rate auto" if is_rate_sweep else option

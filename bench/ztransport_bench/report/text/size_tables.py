@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby, pairwise
 
 from ztransport_bench.plan.sizes_option import shown_item
-from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.plan.variants import CONTROLS
 from ztransport_bench.report.format import words
 from ztransport_bench.report.tables import summary_tables
 from ztransport_bench.report.tables.summary_tables import IsReady, Section, Table, always_ready
@@ -143,7 +143,7 @@ def variants(sizes: Sweeps) -> list[str]:
         return first.shown
     measured = dict.fromkeys(name for sweep in sizes.values() for name in sweep.variants)
     names = first.by_choice(measured)
-    return [name for name in names if name not in TWINS] or names
+    return [name for name in names if name not in CONTROLS] or names
 
 
 def scenes(sizes: Sweeps, metric: str) -> dict[int, Scene]:
@@ -258,8 +258,8 @@ def _sustained_p99s(sizes: Sweeps) -> str:
     figures_by_variant = defaultdict[str, list[str]](list)
     for size, scene in scenes(sizes, st.P50).items():
         for costs in scene.costs:
-            if costs.unbroken:
-                p99 = words.duration(costs.unbroken.p99_us)
+            if costs.sustained:
+                p99 = words.duration(costs.sustained.p99_us)
                 figures_by_variant[costs.variant].append(f"{p99} at {size_name(size)}")
     sentences = []
     for variant, figures in figures_by_variant.items():

@@ -87,7 +87,7 @@ def caveat(evidence: Evidence, variant: str) -> Iterator[str]:
     if not (budget_s and short_trials):
         return
     nearest = min(short_trials, key=lambda trial: abs(trial.rate - (evidence.rate or 0)))
-    if not evidence.points[variant].unbroken:
+    if not evidence.points[variant].sustained:
         name = words.way(variant, evidence.sweep.tls_owner)
         yield (
             f"The p99 of {name} was within {words.duration(1e6 * budget_s)} in "
@@ -106,8 +106,8 @@ def tail_notes(sweep: Sweep) -> Iterator[str]:
     rows = sweep.stated.costs if sweep.stated else []
     figures = []
     for costs in rows:
-        if costs.unbroken:
-            p99 = words.duration(costs.unbroken.p99_us)
+        if costs.sustained:
+            p99 = words.duration(costs.sustained.p99_us)
             figures.append(f"{p99} with {words.way(costs.variant, sweep.tls_owner)}")
     if figures:
         yield f"These short windows can hide pauses. The sustained p99 was {words.listed(figures)}."
