@@ -46,6 +46,21 @@ def test_help_fits_two_screens(help_of, command):
     assert max(map(len, lines)) <= 80
 
 
+@pytest.mark.parametrize("command", COMMANDS)
+def test_help_shows_placeholders_and_no_python_type(help_of, command):
+    text = help_of(command, "--help-all")
+    names = re.findall(r"^  (\S.*?)(?:  |$)", text, re.MULTILINE)
+    assert [name for name in names if "<" in name] == []
+
+
+def test_a_placeholder_follows_from_a_type_or_from_an_arguments_name(help_of):
+    text = help_of("certs issue", "--help")
+    assert text.startswith("Usage: ztransport certs issue [OPTIONS] FOLDER NODE NAMES...\n")
+    assert "\n  FOLDER  " in text
+    rows = re.findall(r"^  (--[\w-]+ \S+)", help_of("members", "--help"), re.MULTILINE)
+    assert {"--cluster NAME", "--key-file PATH", "--key-epoch NUMBER"} <= set(rows)
+
+
 @pytest.mark.parametrize("command", ["members", *SUBCOMMANDS])
 def test_a_command_with_few_options_omits_none_from_its_help(help_of, command):
     assert help_of(command, "--help") == help_of(command, "--help-all")

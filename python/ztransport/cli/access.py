@@ -42,7 +42,9 @@ def check(
     issuer: Annotated[
         str,
         typer.Option(
-            help="Assume that the caller's token has this issuer.", rich_help_panel="Caller"
+            metavar="URL",
+            help="Assume that the caller's token has this issuer.",
+            rich_help_panel="Caller",
         ),
     ] = "",
     tenant: Annotated[

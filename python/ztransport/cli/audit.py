@@ -60,7 +60,10 @@ def audit_verify(
     log: Annotated[Path, typer.Argument(help="The folder of the log, or one file of it.")],
     key: Annotated[
         str,
-        typer.Option(help="The verifier key that `ztransport audit key` printed, or a key file."),
+        typer.Option(
+            metavar="KEY",
+            help="The verifier key that `ztransport audit key` printed, or a key file.",
+        ),
     ],
     checkpoint: Annotated[
         Path | None,

@@ -178,7 +178,7 @@ def tls_check_command(
     targets: Annotated[
         list[str],
         typer.Argument(
-            metavar="FILES | HOST:PORT",
+            metavar="FILE|HOST:PORT",
             help="Certificate and key files, or the address of a server.",
         ),
     ],
@@ -193,13 +193,15 @@ def tls_check_command(
     trust: Annotated[
         list[str] | None,
         typer.Option(
+            metavar="PATH",
             help="CAs to trust: a file, `system`, or `chain` for those in the checked chain. The "
             "default is `chain` for files, and `system` for a server.",
             rich_help_panel="Verification",
         ),
     ] = None,
     password: Annotated[
-        str | None, typer.Option(help="The key's password: env:NAME or file:PATH.")
+        str | None,
+        typer.Option(metavar="SOURCE", help="The key's password: env:NAME or file:PATH."),
     ] = None,
     verify_hostname: Annotated[
         bool, typer.Option(help="Verify the server's host name.", rich_help_panel="Verification")
@@ -213,6 +215,7 @@ def tls_check_command(
     allowed_identity: Annotated[
         list[str] | None,
         typer.Option(
+            metavar="PATTERN",
             help="Accept the certificate only if one of its names matches this pattern. Write "
             "!PATTERN to refuse a certificate that has a matching name. Repeatable.",
             rich_help_panel="Verification",
