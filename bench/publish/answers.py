@@ -15,15 +15,14 @@ from ztransport_bench.verdict.judged import Judged
 _OPENINGS = {"": "", EVERY_HOP: "on every hop, ", FIRST_HOP: "on the first hop only, "}
 
 
-def advice(summary: Summary, judged: Judged, *, with_evidence: bool = True) -> str:
-    """List the summary's verdicts in bold, each followed by its evidence if that is wanted."""
+def advice(summary: Summary, judged: Judged) -> str:
+    """List the summary's verdicts in bold, each followed by its evidence."""
     parts = recommendation_text.advice_of(summary, judged)
     bullets = []
     for sentences in (parts.main, parts.first_hop):
         if sentences:
             verdict, *evidence = sentences
-            bullet = f"- **{verdict}**"
-            bullets.append(" ".join([bullet, *evidence]) if with_evidence else bullet)
+            bullets.append(" ".join([f"- **{verdict}**", *evidence]))
     return "\n".join(bullets)
 
 

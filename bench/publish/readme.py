@@ -1,52 +1,68 @@
-"""The README's generated paragraphs and sentences, and some captions of the comparisons."""
+"""The README's charts with their captions, and some captions of the comparisons."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 from comparisons.contenders import protocol as works
 from comparisons.contenders import rounds, tables
-from comparisons.contenders.plan import SYNC, TRIO, UVLOOP
+from comparisons.contenders.plan import TRIO, UVLOOP
 from comparisons.contenders.processes import SLEEP, Cell
 from publish import answers, results
 from ztransport_bench.record import Record
 from ztransport_bench.record.validity import STEAL_SHARE_MAX
 from ztransport_bench.report import answer
 from ztransport_bench.report.format.markdown import quantities
-from ztransport_bench.report.text import offloading, other_workloads, recommendation_text
+from ztransport_bench.report.text import (
+    conditions,
+    core_notes,
+    offloading,
+    other_workloads,
+    recommendation_text,
+)
 from ztransport_bench.result import Result
 from ztransport_bench.stats.intervals import Estimate
 
+_SHARED_CORE = "Sharing the servers' core slows the proxies."
 
-def costs(result: Result, chart: str) -> list[str]:
-    """Return the paragraphs on a default run: its verdicts, chart, table and conditions."""
+
+def speed(record: Record, chart: str, page: Path) -> list[str]:
+    """Return the chart of the transports' rates and its caption, which links to `page`."""
+    processor = conditions.processor(record["environment"])
+    caption = [
+        f"Encrypted messages over loopback on one {processor}.",
+        "Each side has a core, and ztransport's handlers are synchronous.",
+        rates_without_polling(record),
+        f"[The comparisons]({page}) have the method, and show where ztransport loses.",
+    ]
+    return [chart, _caption(caption)]
+
+
+def costs(result: Result, chart: str, page: Path) -> list[str]:
+    """Return a default run's verdicts, its chart, and a caption that links to `page`.
+
+    The caption has whatever speaks against the verdicts, and the run's warnings.
+    """
     summary = result.summary
-    table, caption = results.main_table(summary, with_changes=False)
-    printed = answer.of(result)
-    remarks = [
+    stated = result.sweep.stated
+    caption = [
+        results.place(summary),
+        *results.doubts(stated.costs if stated else []),
+        _SHARED_CORE if stated and core_notes.is_shared(summary.manifest, stated) else "",
         *recommendation_text.advice_of(summary, result.main).remarks,
         *other_workloads.sentences(summary, result.main),
         *other_workloads.largest_loss(summary, result.main),
         offloading.sentence(result),
+        *answer.of(result).notes,
+        f"[All results]({page}) have the tail latency, the memory and other processors.",
     ]
-    conditions = [results.place(summary), printed.caption, *printed.notes]
-    setting = " ".join(conditions).replace("--command", "`--command`")
-    verdicts = answers.advice(summary, result.main, with_evidence=False)
-    return [verdicts, " ".join(remarks).strip(), chart, table, caption, setting]
+    return [answers.advice(summary, result.main), chart, _caption(caption)]
 
 
-def blocking_requests(record: Record) -> str:
-    """State pyzmq's CPU time for a blocking request, divided by ours."""
-    samples = tables.samples_of(record)
-    ours = Cell(SYNC, works.VIEW)
-    (comparison,) = (row for row in tables.comparisons() if row.cell == ours)
-    ratio = rounds.ratio(samples[ours], samples[comparison.bases[0]], comparison.figure)
-    if ratio is None:
-        raise ValueError("a contender completed no request")
-    return (
-        f"For a small encrypted request, a pyzmq client needs {ratio.median:.1f} times the CPU "
-        "time of this blocking API."
-    )
+def _caption(sentences: Sequence[str]) -> str:
+    return f"*{' '.join(sentence for sentence in sentences if sentence)}*"
 
 
 def rates_without_polling(record: Record) -> str:

@@ -1,4 +1,4 @@
-"""The tables and captions of the results page, and the README's table."""
+"""The tables and captions of the results page."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from ztransport_bench.report.text import (
     capacity_text,
     conditions,
     core_notes,
-    cpu_costs,
     recommendation_text,
     tail_text,
 )
@@ -46,11 +45,10 @@ _EFFECTS = {SATURATED: "fills the servers' core with", OVERLOADED: "is too high 
 _TITLES = {st.P50: "Median latency", st.P90: "p90 latency", st.P99: "p99 latency"}
 
 
-def main_table(summary: Summary, *, with_changes: bool) -> list[str]:
+def _main_table(summary: Summary) -> list[str]:
     """Return the summary's table without its control, and the caption below it.
 
-    With changes, each figure is followed by its difference from plaintext and that one's interval.
-    Without changes, one column has the added CPU time.
+    Each figure is followed by its difference from plaintext and that one's interval.
     """
     sweep = main_sweep(summary)
     closed = [scene for scene in (sweep.closed, deep(summary)) if scene]
@@ -67,25 +65,14 @@ def main_table(summary: Summary, *, with_changes: bool) -> list[str]:
         texts = []
         for variant, cell in zip(variants, column_cells, strict=True):
             text = cells.split_text(cell, unit)
-            if with_changes and (difference := _change(column.scene, variant, column.metric)):
+            if difference := _change(column.scene, variant, column.metric):
                 text += f"<br>{difference}"
             texts.append(text)
         texts_by_title[_column_title(column)] = texts
-    if not with_changes and (scene := sweep.stated or sweep.closed):
-        texts_by_title["Added<br>CPU"] = [_added_cpu(scene, variant) for variant in variants]
     if memory := summary_tables.memory_texts(sweep, variants):
         texts_by_title["Server<br>memory, MiB"] = memory
-    tail = list(tail_text.sentences(sweep))
-    if not with_changes and tail_text.added_clause(sweep):
-        del tail[0]  # That sentence states a change.
-    caption = " ".join([_main_caption(sweep, variants, all_cells), *tail])
+    caption = " ".join([_main_caption(sweep, variants, all_cells), *tail_text.sentences(sweep)])
     return [table_from_columns(texts_by_title), caption]
-
-
-def _added_cpu(scene: Scene, variant: str) -> str:
-    if variant == st.PLAIN:
-        return ""
-    return cpu_costs.added_percent(scene, variant) or words.UNKNOWN
 
 
 def _main_caption(sweep: Sweep, variants: Sequence[str], all_cells: Sequence[cells.Cell]) -> str:
@@ -134,7 +121,7 @@ def deep(summary: Summary) -> Scene | None:
 
 def headline(result: Result) -> list[str]:
     """Return the paragraphs for the main workload: the advice, the table and its caption."""
-    table, caption = main_table(result.summary, with_changes=True)
+    table, caption = _main_table(result.summary)
     remarks = [caption, *_caveats(result.sweep)]
     return [answers.advice(result.summary, result.main), table, " ".join(remarks)]
 

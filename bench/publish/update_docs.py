@@ -103,8 +103,9 @@ def section(record: Path, result: Result) -> str:
 
 
 def costs(record: Path, result: Result) -> str:
-    """Build the README's verdicts, chart link and table, between their marker comments."""
-    return _paragraphs("costs", record, readme.costs(result, f"![{_LEAD_TITLE}]({_LEAD_CHART})"))
+    """Build the README's verdicts, chart link and caption, between their marker comments."""
+    chart = f"![{_LEAD_TITLE}]({_LEAD_CHART})"
+    return _paragraphs("costs", record, readme.costs(result, chart, PAGE))
 
 
 def grpc(record: Path, summary: Summary) -> str:
@@ -177,8 +178,8 @@ def _sections_of_contenders(record: Path, comparison: records.Record) -> list[tu
         ratios(record),
         *(_paragraphs(name, record, [table(samples)]) for name, table in _PARTS.items()),
     ]
-    speed = _marked("speed", record, [readme.blocking_requests(comparison)], "")
-    return [*((COMPARISONS, text) for text in texts), (README, speed)]
+    speed = readme.speed(comparison, f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART})", COMPARISONS)
+    return [*((COMPARISONS, text) for text in texts), (README, _paragraphs("speed", record, speed))]
 
 
 def _guided_cells(comparison: records.Record) -> list[dict[str, Any]]:
@@ -387,12 +388,9 @@ def _paragraphs(name: str, record: Path, paragraphs: Sequence[str]) -> str:
     return _marked(name, record, [text])
 
 
-def _marked(name: str, record: Path, lines: list[str], separator: str = "\n") -> str:
-    """Wrap lines in the two HTML comments that delimit a generated section of a page.
-
-    With an empty `separator`, the result can stand inside a paragraph.
-    """
-    return separator.join([f"<!-- {name}: {record} -->", *lines, f"<!-- end of {name} -->"])
+def _marked(name: str, record: Path, lines: list[str]) -> str:
+    """Wrap lines in the two HTML comments that delimit a generated section of a page."""
+    return "\n".join([f"<!-- {name}: {record} -->", *lines, f"<!-- end of {name} -->"])
 
 
 def _write(page: Path, written: str) -> None:

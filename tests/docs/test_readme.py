@@ -105,7 +105,7 @@ def test_each_comparison_that_a_page_tells_make_to_run_exists():
 
 
 @pytest.mark.slow
-def test_the_readme_and_its_chart_show_the_summary_of_an_undisturbed_run():
+def test_the_readmes_chart_and_its_table_show_the_summary_of_an_undisturbed_run():
     (record,) = (ROOT / "bench/records").glob("brief-*")
     page = TEXTS[update_docs.README]
     assert f"<!-- costs: {record.relative_to(ROOT)} -->" in page
@@ -113,10 +113,10 @@ def test_the_readme_and_its_chart_show_the_summary_of_an_undisturbed_run():
     assert summary.disturbed <= 0.1 * summary.windows
 
     printed = [row[1:] for row in answer.of(result_of(summary)).sections[0].grid.rows]
-    _, _, *lines = (line for line in page.splitlines() if line.startswith("|"))
-    rows = [[cell.strip() for cell in line.split("|")[2:-1]] for line in lines]
-    for row in rows:
-        del row[5]  # The summary states the added CPU time in its advice.
+    headline = re.search(r"(?s)<!-- headline: .*?<!-- end of", TEXTS[update_docs.PAGE])[0]
+    _, _, *lines = (line for line in headline.splitlines() if line.startswith("|"))
+    # Below each figure stands its change from plaintext, which the summary lacks.
+    rows = [[cell.partition("<br>")[0].strip() for cell in line.split("|")[2:-1]] for line in lines]
     assert len(rows) >= 5
     printed = [" ".join(" ".join(row).replace("µs", "").split()) for row in printed]
     shown = [" ".join(" ".join(row).replace("µs", "").split()) for row in rows]
@@ -170,10 +170,9 @@ def test_updating_the_docs_refuses_a_benchmark_result_that_lacks_a_figure_they_s
         update_docs.sections(record)
 
 
-def test_the_readmes_ratio_to_pyzmq_is_that_of_the_table_of_blocking_calls():
-    ratio = re.search(r"a pyzmq client needs ([\d.]+) times", TEXTS[update_docs.README])[1]
-    tabulated = re.search(r"\.request\(…\)` +\| +([\d.]+) ", TEXTS[update_docs.COMPARISONS])[1]
-    assert float(ratio) == pytest.approx(float(tabulated), abs=0.06)
+def test_the_readmes_command_for_any_server_begins_that_of_the_guide_which_a_test_runs():
+    command = re.search(r"(?s)ztransport bench run .*?(?=\n```)", TEXTS[update_docs.README])[0]
+    assert command in TEXTS[Path("docs/guide/benchmark-any-server.md")]
 
 
 @pytest.mark.parametrize(

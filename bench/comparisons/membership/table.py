@@ -7,7 +7,7 @@ from typing import Any
 
 from comparisons.membership.contenders import KINSHIP, OURS
 from ztransport_bench import record
-from ztransport_bench.report.format import markdown
+from ztransport_bench.report.format import markdown, words
 
 HEADERS = ("members, UDP loss", "figure", KINSHIP, OURS, "ours / kinship")
 Results = dict[str, Any]
@@ -78,7 +78,10 @@ def _rows(cells: list[Results]) -> list[tuple[str, ...]]:
 
 
 def overview(found: record.Record) -> str:
-    """Tabulate the membership comparison for its largest cluster, with a column per loss rate."""
+    """Tabulate the membership comparison for its largest cluster, with a column per loss rate.
+
+    The figures that are zero throughout are named in a sentence below the table.
+    """
     cells = {(cell["size"], cell["loss"], cell["contender"]): cell for cell in found["cells"]}
     largest = max(size for size, _, _ in cells)
     columns = sorted({key[:2] for key in cells if key[0] == largest})
@@ -90,10 +93,18 @@ def overview(found: record.Record) -> str:
     headers = [f"{OURS} / {KINSHIP} {found['versions'][KINSHIP]}"]
     headers += [f"{size} members, {loss:g} % loss" for size, loss in columns]
     rows = []
+    zeros = []
     for figure in FIGURES:
         title, _, _ = figure
-        rows.append([title, *(pair(column, figure) for column in columns)])
-    return markdown.table(headers, rows)
+        pairs = [pair(column, figure) for column in columns]
+        if set(pairs) == {"0 / 0"}:
+            zeros.append(title)
+        else:
+            rows.append([title, *pairs])
+    text = markdown.table(headers, rows)
+    if zeros:
+        text += f"\n\nThese counts were 0 for both libraries: {words.listed(zeros)}."
+    return text
 
 
 def table(found: record.Record) -> str:

@@ -188,7 +188,7 @@ def test_delivery_has_a_row_only_if_the_user_chose_the_workloads():
     assert "cluster-publish at 2,000/s 400 µs 436 µs" in text_of(run)
 
 
-def test_each_throughput_names_its_concurrency_in_the_summary_and_in_the_readme():
+def test_each_throughput_names_its_concurrency_in_the_summary_and_on_the_results_page():
     run, deep = brief_run(), "cluster-echo-x1024"
     echo = [one for one in run.windows if (one["workload"], one["load"]) == (STATED[0], "closed")]
     more = {"workload": deep, "in_flight": 1_024}
@@ -199,7 +199,7 @@ def test_each_throughput_names_its_concurrency_in_the_summary_and_in_the_readme(
     assert "64 in flight 1,024 median" in in_full(evaluate(run))
     assert "plaintext 66,700 200,000" in in_full(evaluate(run))
     assert "full load" not in text_of(run)
-    table = update_docs.costs(Path("new"), evaluate(run))
+    table = update_docs.section(Path("new"), evaluate(run))
     assert re.findall(r"Requests/s,<br>(\S+) in flight", table) == ["64", "1,024"]
 
 

@@ -222,21 +222,19 @@ def test_the_page_and_its_charts_group_the_variants_by_choice(default):
     )
 
 
-def test_every_figure_of_the_readme_has_its_table_on_the_results_page(default):
+def test_both_verdicts_of_the_readme_have_their_table_on_the_results_page(default):
     run, _ = default
     run.manifest["environment"] |= {"commit": "abcdef0"}
     sections = update_docs._sections_of_run(Path("new"), evaluate(run))
-    (_, readme), *others = sections
-    results = "\n".join(text for _, text in others)
-    _, _, *rows = (line.split("|")[1:-1] for line in readme.splitlines() if "|" in line)
+    (_, readme), (_, headline), *_ = sections
+    _, _, *rows = (line.split("|")[1:-1] for line in headline.splitlines() if "|" in line)
     assert [row[0].strip() for row in rows if "mutual" not in row[0]] == [
         "Plaintext",
         *("Every hop: TLS in ztransport", "Every hop: nginx mesh"),
         *("First hop only: TLS in the gateway", "First hop only: TLS at nginx"),
     ]
-    for cell in (cell.strip() for row in rows[1:] for cell in row[1:] if "%" not in cell):
-        is_p99 = "\N{EN DASH}" in cell  # It has no difference from plaintext below it.
-        assert f" {cell}{' |' if is_p99 else '<br>'}" in results
+    verdicts = [line for line in readme.splitlines() if line.startswith("- **")]
+    assert [line in headline for line in verdicts] == [True, True]
     assert (
         "**If the network behind the gateway is private, terminate TLS in the gateway.**" in readme
     )
