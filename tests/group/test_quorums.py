@@ -2,6 +2,7 @@
 
 import pickle
 import socket
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -9,6 +10,7 @@ import ztransport as zt
 from tests.support.backends import TrioBackend, every_backend, open_node
 from tests.support.replicas import named, replicas
 from tests.support.waiting import until
+from ztransport._group.pool import Pool
 from ztransport._group.replica import Target
 
 TRIO = TrioBackend()
@@ -175,5 +177,83 @@ async def test_requests_that_wait_for_a_dial_count_against_the_pending_limits(ba
         assert isinstance(refused, zt.Overloaded)
         assert refused.retry_safe
         assert limit in str(refused)
-        replica = group._pool.replicas[silent]
-        await until(lambda: replica.waiting_calls == replica.waiting_bytes == 0)
+        await until(lambda: group._tallies.router.broadcasts == 0)
+
+
+@asynccontextmanager
+async def with_a_backlog(backend, count, timeout=None):
+    """Yield a group and a silent listener, whose dial ``count`` decided requests wait for."""
+    async with open_node(backend) as quick, open_node(backend, None, drain_timeout=0) as client:
+        quick.handle("put", lambda _: b"")
+        with socket.create_server(("127.0.0.1", 0)) as frozen:
+            silent = f"127.0.0.1:{frozen.getsockname()[1]}"
+            group = await zt.open_group(client, [quick.address, silent])
+            await until(lambda: group.peers)
+            tasks_before = group._pool.tasks._count
+            for number in range(count):
+                await group.request_all("put", b"%d" % number, quorum=1, timeout=timeout)
+            assert group._pool.tasks._count <= tasks_before + 1
+            yield group, frozen
+
+
+@every_backend
+@pytest.mark.usefixtures("no_wait_for_dials")
+async def test_requests_that_wait_for_a_dial_share_a_task_and_fail_with_it(backend):
+    async with with_a_backlog(backend, 300) as (group, frozen):
+        assert group._tallies.router.broadcasts == 300
+        frozen.close()
+        await until(lambda: group._tallies.router.broadcasts == 0)
+
+
+@every_backend
+@pytest.mark.usefixtures("no_wait_for_dials")
+async def test_a_request_that_waits_for_a_dial_ends_at_its_own_deadline(backend):
+    async with with_a_backlog(backend, 3, timeout=3_600) as (group, frozen):
+        results = await group.request_all("put", b"", timeout=0.02)
+        assert results[f"127.0.0.1:{frozen.getsockname()[1]}"].retry_safe
+        assert group._tallies.router.broadcasts == 3
+        frozen.close()
+
+
+@every_backend
+@pytest.mark.usefixtures("no_wait_for_dials")
+async def test_a_backlog_is_sent_in_order_by_one_task_and_delays_no_waiting_caller(
+    backend, monkeypatch
+):
+    may_dial, dial, replies, results = backend.Event(), Pool._dial, {}, {}
+
+    async def dial_late(pool, replica):
+        if replica.name == late.address:
+            await may_dial.wait()
+        await dial(pool, replica)
+
+    async def write_to_all():
+        results.update(await group.request_all("put", b"all", timeout=None))
+
+    monkeypatch.setattr(Pool, "_dial", dial_late)
+    async with (
+        open_node(backend) as quick,
+        open_node(backend) as late,
+        open_node(backend, None, drain_timeout=0) as client,
+        backend.tasks() as tasks,
+    ):
+        quick.handle("put", lambda _: b"")
+        late.handle("put", lambda each: replies.update({each.payload: each.defer()}))
+        group = await zt.open_group(client, [quick.address, late.address])
+        sent = [b"%d" % number for number in range(100)]
+        for number, payload in enumerate(sent):
+            await group.request_all("put", payload, quorum=1, timeout=3_600 - number)
+        tasks.start(write_to_all)
+        await until(lambda: group._tallies.router.broadcasts == 101)
+        may_dial.set()
+        await until(lambda: len(replies) == 101)
+        assert list(replies) == [*sent, b"all"]
+        assert group._pool.tasks._count < 10
+        replies.pop(b"all").send(b"stored")
+        await until(lambda: results)
+        assert results[late.address] == b"stored"
+        while replies:
+            replies.popitem()[1].send(b"")
+        await until(lambda: group._tallies.router.broadcasts == 0)
+        counted = group.statistics()[late.address]
+        assert (counted.calls, counted.calls_in_flight, counted.errors) == (101, 0, 0)

@@ -3,84 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 
-from ztransport._buffers import checked_view
-from ztransport._errors import Closed, ConfigurationError, Error, Overloaded
+from ztransport._errors import Error
 from ztransport._group import quorums, verdicts
-from ztransport._group.calls import Call, ask, frozen
+from ztransport._group.calls import Call, frozen
+from ztransport._group.deferred import DeferredRequests, Request
 from ztransport._group.pool import outlast
 from ztransport._ztransport import Router, Tally
 from ztransport.config import COUNT_MAX, REQUEST_TIMEOUT_SECONDS, check_range, check_seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from ztransport._base.types import Metadata, Payload
     from ztransport._group.pool import Pool
-    from ztransport._group.replica import Replica
-
-
-async def _wait_for_dial(call: Call, replica: Replica) -> None:
-    while replica.is_pending and await call.pool.wait(replica.dialled, call.seconds_left()):
-        pass
-
-
-async def _queue_for_dial(size: int, call: Call, replica: Replica) -> None:
-    """Wait for a replica's connection, or raise `Overloaded` if too many requests wait for it.
-
-    A request continues after its caller has returned with a quorum. Without these limits, a fast
-    caller would queue requests without bound for a replica that is slow to connect.
-    """
-    limits = call.pool.node._limits
-    if replica.waiting_calls >= limits.pending_calls_max:
-        raise _queue_full(replica, "pending_calls_max")
-    if replica.waiting_bytes + size > limits.pending_bytes_max:
-        raise _queue_full(replica, "pending_bytes_max")
-    replica.waiting_calls += 1
-    replica.waiting_bytes += size
-    try:
-        await _wait_for_dial(call, replica)
-    finally:
-        replica.waiting_calls -= 1
-        replica.waiting_bytes -= size
-
-
-def _queue_full(replica: Replica, limit: str) -> Overloaded:
-    text = f"too much waits for a connection to {replica.name}: the limit {limit} is reached"
-    error = Overloaded(text)
-    error.remedy = f"check that peer, or raise Limits.{limit}"
-    return error
-
-
-async def at_replica(
-    call: Call,
-    tally: Tally,
-    position: int,
-    attempt: Callable[[Replica], Awaitable[bytes | None]],
-    wait: Callable[[Call, Replica], Awaitable[None]] = _wait_for_dial,
-) -> None:
-    """Make a broadcast's call at one replica, and put its result or its error into the tally.
-
-    If the replica's connection is being replaced, it waits for the new one, so that a running
-    replica misses no broadcast.
-    """
-    pool, (replica, _) = call.pool, tally.slot(position)
-    while True:
-        if replica.is_pending:
-            await wait(call, replica)
-        if not replica.is_connected or replica.peer is None:
-            return tally.put(position, call.final(pool.unreachable(replica)))
-        if not tally.claim(position, replica.peer):
-            return None
-        try:
-            return tally.put(position, await attempt(replica))
-        except ConfigurationError:
-            raise
-        except Error as error:
-            if not error.retry_safe or not replica.is_pending:
-                return tally.put(position, error.with_traceback(None))
 
 
 class Tallies:
@@ -94,6 +29,7 @@ class Tallies:
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self.router = Router(pool.node.engine, pool)
+        self._deferred = DeferredRequests(pool)
         pool.keep_running(self._run)
 
     def broadcast(
@@ -144,7 +80,7 @@ class Tallies:
             if not (substitutes := await quorums.wait_for_substitutes(call, tally)):
                 raise call.final(quorums.missed(tally))
             for replica in substitutes:
-                self._pool.tasks.start(self._request, call, tally, tally.reopen(replica))
+                self._deferred.send(Request(call, tally, tally.reopen(replica), replica))
 
     async def _begin(self, call: Call, tally: Tally) -> None:
         with call:
@@ -193,30 +129,8 @@ class Tallies:
             call, (replica, peer) = self.call_of(tally), tally.slot(position)
             if isinstance(outcome, bytes):
                 verdicts.replied(self._pool, replica, call.subject)
-                continue
-            if outcome is not None:
-                call.report(replica, peer, outcome)
-                if not outcome.retry_safe or not replica.is_pending:
-                    tally.put(position, outcome)
-                    continue
-            if replica.is_connected or replica.is_pending:
-                self._pool.tasks.start(self._request, call, tally, position)
+            elif outcome is None:
+                self._deferred.send(Request(call, tally, position, replica))
             else:
-                tally.put(position, call.final(self._pool.unreachable(replica)))
-
-    async def _request(self, call: Call, tally: Tally, position: int) -> None:
-        """Send one request of a broadcast, after its replica has connected."""
-
-        def attempt(replica: Replica) -> Awaitable[bytes]:
-            return ask(call, replica, tally.payload, tally.metadata)
-
-        wait = partial(_queue_for_dial, checked_view(tally.payload).nbytes)
-        try:
-            await at_replica(call, tally, position, attempt, wait)
-        except Overloaded as error:
-            tally.put(position, call.final(error.with_traceback(None)))
-        except (ConfigurationError, TypeError, ValueError) as error:
-            tally.put(position, ConfigurationError(f"the metadata has become invalid: {error}"))
-        except BaseException:
-            tally.put(position, call.final(Closed("the request was cancelled", "unknown")))
-            raise
+                call.report(replica, peer, outcome)
+                self._deferred.retry(Request(call, tally, position, replica), outcome)

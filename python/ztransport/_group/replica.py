@@ -55,8 +55,6 @@ class Replica(Endpoint):
         """
         self.dialled = dialled
         """Wakes its waiters when `is_pending` ends, so that no other replica's dial does."""
-        self.waiting_calls = self.waiting_bytes = 0
-        """The number and the bytes of the broadcast requests that wait for this replica's dial."""
         self.is_removed = False
         self.is_probed = False
         self.last_error: Error | None = None

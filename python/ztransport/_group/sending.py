@@ -10,9 +10,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ztransport._core.sending import pause_if_due
-from ztransport._errors import DeadlineExceeded, Error, WouldBlock
+from ztransport._errors import ConfigurationError, DeadlineExceeded, Error, WouldBlock
 from ztransport._group import verdicts
-from ztransport._group.broadcast import at_replica
 from ztransport._group.calls import report_cancellation
 from ztransport._ztransport import PeerHandle
 
@@ -77,13 +76,10 @@ async def send_to_rest(call: Call, tally: Tally, unsent: list[int] | None) -> No
     positions = iter(unsent)
     caller_errors: list[Exception] = []
 
-    async def send(replica: Replica) -> None:
-        await _send(call, replica, tally.payload, tally.metadata, call.seconds_left())
-
     async def send_unsent() -> None:
         try:
             for position in positions:
-                await at_replica(call, tally, position, send)
+                await _send_at(call, tally, position)
         except Exception as error:  # An invalid argument, which must not become an exception group.
             caller_errors.append(error)
 
@@ -95,6 +91,31 @@ async def send_to_rest(call: Call, tally: Tally, unsent: list[int] | None) -> No
         await send_unsent()
     if caller_errors:
         raise caller_errors.pop()
+
+
+async def _send_at(call: Call, tally: Tally, position: int) -> None:
+    """Send the message of a ``send_all`` to one replica, and put the outcome into the tally.
+
+    If the replica's connection is being replaced, it waits for the new one, so that a running
+    replica misses no broadcast.
+    """
+    pool, (replica, _) = call.pool, tally.slot(position)
+    while True:
+        while replica.is_pending and await pool.wait(replica.dialled, call.seconds_left()):
+            pass
+        if not replica.is_connected or replica.peer is None:
+            return tally.put(position, call.final(pool.unreachable(replica)))
+        if not tally.claim(position, replica.peer):
+            return None
+        try:
+            await _send(call, replica, tally.payload, tally.metadata, call.seconds_left())
+        except ConfigurationError:
+            raise
+        except Error as error:
+            if not error.retry_safe or not replica.is_pending:
+                return tally.put(position, error.with_traceback(None))
+        else:
+            return tally.put(position, None)
 
 
 def _send_to_any(call: Call, first: Replica, payload: Payload, metadata: Metadata | None) -> bool:
