@@ -13,6 +13,7 @@ from tests.support.blocking import connected
 from tests.support.replicas import replicas
 from tests.support.waiting import block_until, until
 from ztransport._group import rerouting
+from ztransport._group.pool import Pool, pools_of
 
 NARROW = zt.Limits(subject_window_count=256)
 KEYS = [b"%d" % number for number in range(8)]
@@ -147,6 +148,7 @@ async def test_an_unsent_message_is_not_dropped_at_the_deadline_of_an_older_one(
     backend, monkeypatch
 ):
     monkeypatch.setattr(rerouting, "REQUEST_TIMEOUT_SECONDS", 3_600)
+    monkeypatch.setattr(rerouting, "_EXPIRY_SECONDS", 0.005)
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
         node, router, sender = [await enter(open_node(backend, drain_timeout=0)) for _ in range(3)]
@@ -206,6 +208,29 @@ async def test_messages_wait_in_order_until_a_peer_is_connected(backend, is_drai
             (key, {"customer": b"7"}) for key in KEYS
         ]
         assert router.statistics().undelivered == 0
+
+
+@every_backend
+async def test_failed_dials_and_a_closing_group_scan_no_stranded_message(backend, monkeypatch):
+    for name in ("REQUEST_TIMEOUT_SECONDS", "_EXPIRY_SECONDS"):
+        monkeypatch.setattr(rerouting, name, 3_600)
+    scans, dials, scan, dial = [], [], zt.Node._stranded_keys, Pool._dial
+    monkeypatch.setattr(zt.Node, "_stranded_keys", lambda *both: scans.append(0) or scan(*both))
+    monkeypatch.setattr(Pool, "_dial", lambda *both: dials.append(0) or dial(*both))
+    monkeypatch.setattr(Pool, "_pause", lambda pool, *_: pool.sleep(0.005))
+    async with without_a_store(backend) as (router, address, peer, routed):
+        await peer.send_many("event", KEYS)
+        await until(lambda: len(routed) == len(KEYS) and scans)
+        [pool], seen = pools_of(router), len(dials)
+        wakeups, wait = [], pool.wait
+        pool.wait = lambda on, *rest: wakeups.append(on is pool.changed) or wait(on, *rest)
+        await until(lambda: len(dials) > seen + 10)
+        assert pool._is_busy()
+        assert len(scans) == 1
+        assert sum(wakeups) <= 1
+        async with open_node(backend, address, drain_timeout=0) as store:
+            events = store.subscribe("event")
+            assert [(await anext(events)).payload for _ in KEYS] == KEYS
 
 
 @every_backend

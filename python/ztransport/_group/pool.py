@@ -466,9 +466,13 @@ class Pool(verdicts.ReplicaSet):
         backoff, place = self.node._backoff(), replica.target.address
 
         def failed(error: Error, pause: float) -> None:
+            last = replica.last_error
+            is_repeated = last is not None and described(last) == described(error)
             replica.note_error(error)
             replica.peer = None
-            self._end_pending(replica)
+            # Each notification wakes every call that waits for a connection.
+            if replica.is_pending or not is_repeated or self.node._has_stopped_calling:
+                self._end_pending(replica)
             if self.node._has_stopped_calling:
                 raise self.closed_error()
             self._log_failed_dial(replica, place, error, pause)

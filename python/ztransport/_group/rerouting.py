@@ -7,10 +7,10 @@ A request waits in a task of its own. Neither has left this node, so none is han
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import ConnectionLost, Error, ShuttingDown
-from ztransport._group.pool import POLL_SECONDS, last_chance
+from ztransport._group.pool import last_chance
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
     from ztransport._group.pool import Pool
     from ztransport._ztransport import Message
+
+_EXPIRY_SECONDS: Final = 0.25
+"""The interval at which stranded messages are checked for their timeout, which scans them all."""
 
 
 class Rerouter:
@@ -41,6 +44,8 @@ class Rerouter:
 
 def _forward_stranded(pool: Pool) -> bool:
     """Forward each stranded message to the peer of its key; return whether none is left."""
+    if pool.balancer.is_empty:
+        return False
     peers = {key: pool.peer_of(key) for key in pool.node._stranded_keys(pool.number)}
     pool.node._reroute(pool.number, {key: peer for key, peer in peers.items() if peer is not None})
     return not pool.node._stranded_keys(pool.number)
@@ -48,19 +53,20 @@ def _forward_stranded(pool: Pool) -> bool:
 
 async def _forward_when_connected(pool: Pool) -> None:
     """Let each message wait for a peer as long as `Group.send` does by default, then drop it."""
-    has_stranded = True
-    pool.waiting_calls += 1
+    node, forward, has_stranded = pool.node, partial(_forward_stranded, pool), True
+    pool.counts.count_running()  # This spares a closing group its own scans.
     try:
-        pool.resume()
-        while (has_stranded := not _forward_stranded(pool)) and not pool.node._has_stopped_calling:
-            pool.node._expire_stranded(pool.number, pool.now(), REQUEST_TIMEOUT_SECONDS)
-            await pool.wait(pool.changed, POLL_SECONDS)
+        while has_stranded and not (pool.is_closed or node._has_stopped_calling):
+            node._expire_stranded(pool.number, pool.now(), REQUEST_TIMEOUT_SECONDS)
+            has_stranded = bool(node._stranded_keys(pool.number))
+            if has_stranded and await pool.wait_until(forward, pool.now() + _EXPIRY_SECONDS):
+                has_stranded = False
     finally:
-        pool.waiting_calls -= 1
+        pool.counts.end()
         # If none was left, nothing is dropped: a message that another thread has just stranded
         # gets a task of its own.
         if has_stranded:
-            pool.node._drop_stranded(pool.number)
+            node._drop_stranded(pool.number)
 
 
 async def _forward_request(pool: Pool, request: Message, subject: str, key_hash: int) -> None:
