@@ -254,3 +254,24 @@ async def test_a_cancelled_close_still_waits_for_the_reader(backend):
         cancel()
         await until(lambda: node._is_closed)
         assert stored == SENT
+
+
+@every_backend
+@pytest.mark.parametrize("is_lasting", [True, False])
+async def test_a_new_reader_has_a_constant_cost_and_ended_ones_are_forgotten(backend, is_lasting):
+    count, checks, started, may_end = 200, [], [], backend.Event()
+
+    async def work():
+        started.append(events._task_reader())
+        if is_lasting:
+            await may_end.wait()
+
+    async with filled(backend) as (_, events), backend.tasks() as tasks:
+        has_ended = events._has_ended
+        events._has_ended = lambda task: checks.append(task) or has_ended(task)
+        for _ in range(count):
+            tasks.start(work)
+        await until(lambda: len(started) == count)
+        assert len(checks) <= 2 * count
+        assert len(events._readers) == (count if is_lasting else 1)
+        may_end.set()

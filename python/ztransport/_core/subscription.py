@@ -81,12 +81,23 @@ class Subscription(Inbox):
     subscription``, or close it explicitly: it keeps its subject even if nothing refers to it.
     """
 
-    __slots__ = ("__weakref__", "_current_task", "_has_ended", "_node_readers", "_readers")
+    __slots__ = (
+        "__weakref__",
+        "_current_task",
+        "_has_ended",
+        "_node_readers",
+        "_readers",
+        "_sweep_at",
+    )
 
     def _attach(self, driver: Driver, node_readers: Readers) -> None:
         """Make the node's drains wait for this subscription's readers."""
         self._current_task, self._has_ended = driver.task_getter(), driver.has_ended
         self._readers: dict[object, Reader] = {}
+        self._sweep_at = 0
+        """The number of readers at which the ended ones are removed: twice what the last sweep has
+        left, so that a new reader has a constant cost.
+        """
         self._node_readers = node_readers
         node_readers.subscriptions.add(self)
 
@@ -102,13 +113,18 @@ class Subscription(Inbox):
     def _reader(self, caller: object, has_ended: Callable[[Any], bool]) -> Reader:
         """Return the reader of a task or a thread. Any thread may call this."""
         if (reader := self._readers.get(caller)) is None:
-            for known, former in self._readers.copy().items():
-                if former.caller() is None:
-                    self._readers.pop(known, None)
+            if len(self._readers) >= self._sweep_at:
+                self._sweep()
             reader = Reader(self, caller, has_ended)
             self._node_readers.add(reader)
             self._readers[caller] = reader
         return reader
+
+    def _sweep(self) -> None:
+        for caller, reader in self._readers.copy().items():
+            if reader.caller() is None:
+                self._readers.pop(caller, None)
+        self._sweep_at = 2 * len(self._readers)
 
     def _end_loops_of(self, caller: object) -> None:
         """Stop drains from waiting for the loops of a caller that has closed the subscription.
@@ -168,10 +184,6 @@ class Subscription(Inbox):
                 print(b"".join(payloads))
         """
         return _Lists(self, Reader.take_payloads)
-
-    def messages(self) -> Self:
-        """Iterate over the messages one by one, as the subscription itself does."""
-        return self
 
     def close(self) -> None:
         """End the subscription, and all iteration over it.

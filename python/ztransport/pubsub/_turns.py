@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 
 from ztransport._ztransport import Engine, Notifier
 
@@ -16,23 +16,24 @@ class Turns:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._waiting: deque[Notifier] = deque()
+        self._waiting: OrderedDict[Notifier, None] = OrderedDict()
         self.is_taken = False
 
     async def wait(self) -> None:
         """Wait until `release` wakes this task. The caller must then check `is_taken` again."""
-        self._waiting.append(released := Notifier(self._engine))
+        released = Notifier(self._engine)
+        self._waiting[released] = None
         try:
             await released.wait()
         except BaseException:
-            self._waiting.remove(released)
+            del self._waiting[released]
             if not self.is_taken:  # The release may have been meant for this task.
                 self.release()
             raise
-        self._waiting.remove(released)
+        del self._waiting[released]
 
     def release(self) -> None:
         """Free the lock, and wake the task that has waited longest."""
         self.is_taken = False
         if self._waiting:
-            self._waiting[0].notify()
+            next(iter(self._waiting)).notify()
