@@ -156,6 +156,15 @@ class Error(Exception):
 
         An error that is passed on keeps its `retry_safe`, so a group may run the handler again. A
         handler that has done work must pass on only `Rejected`.
+
+        In place of an error that is not passed on, the caller gets `HandlerFailure`, or over gRPC
+        ``UNKNOWN``. Only `Overloaded`, `DeadlineExceeded`, `ShuttingDown` and `ConnectionLost` keep
+        their class, and `ConnectFailed` becomes `ConnectionLost`. Even a handler's own
+        `ConfigurationError` is hidden, because its text can name local files.
+        ``expose_errors=True`` sends the text, which is always cut to 1,024 bytes.
+
+        An exception group with a single `Error` counts as that error. The same rules hold for
+        stream handlers, and for ``reply.fault(error.passed_on())``.
         """
         self._is_passed_on = True
         return self

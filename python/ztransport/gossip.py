@@ -9,7 +9,12 @@ caller must ensure the following:
 - Use nothing from a datagram until both `open` and `decode` have succeeded.
 
 Send ``seal(encode(messages), …)``, and read ``decode(open(datagram, …).body)``. Messages are
-frozen dataclasses.
+frozen dataclasses::
+
+    body = gossip.encode([gossip.Ping(seq=7, digest=0)])
+    datagram = gossip.seal(body, key=key, cluster="demo", sender=1, counter=1, receiver=2)
+    opened = gossip.open(datagram, key=key, cluster="demo", receiver=2)
+    print(gossip.decode(opened.body))
 
 Each thread caches up to 8 cluster keys, and 16,384 sender keys derived from them. A key stays in
 memory until it is evicted or its thread ends, and is then overwritten.

@@ -195,13 +195,19 @@ class NodeStatistics(_Counters):
     """One-way messages that were sent and not confirmed, including on closed connections.
 
     A receiver confirms as it reads, and immediately when either side shuts down.
+
+    It includes the messages in flight, and those that a Zeebe peer has refused or failed to handle.
     """
 
     undelivered: int = 0
     """One-way messages that `Message.forward` lost with the next hop, or refused to forward."""
 
     unroutable: int = 0
-    """One-way messages without a receiver, or unread when their subscription was closed."""
+    """One-way messages without a receiver, or unread when their subscription was closed.
+
+    It includes those that arrive on a connection for gossip, and those of a Zeebe peer that are
+    refused after that peer has shut down.
+    """
 
     overflowed: int = 0
     """Always 0: a full subscription slows its senders down and drops nothing."""
@@ -224,7 +230,10 @@ class NodeStatistics(_Counters):
     """Finished gRPC calls by method. Those of unknown methods are under ``"other"``."""
 
     unfinished: int = 0
-    """One-way messages whose handler is queued or running, or was cancelled or never started."""
+    """One-way messages whose handler is queued or running, or was cancelled or never started.
+
+    Zeebe's protocol does not tell them from requests, so its cancelled requests count too.
+    """
 
     possibly_lost: int = 0
     """One-way messages that were unconfirmed when their connection ended. Some may have arrived.

@@ -269,7 +269,11 @@ class Cluster(ABC):
 
     @abstractmethod
     async def converged(self) -> None:
-        """Wait until this member has joined and its view matches those it receives."""
+        """Wait until this member has joined and its view matches those it receives.
+
+        It waits for as long as no seed replies. So give the first member no seeds, or only its own
+        address, as advertised or on loopback.
+        """
 
     @abstractmethod
     def update_properties(self, properties: Mapping[str, bytes | str]) -> Done:
@@ -281,7 +285,13 @@ class Cluster(ABC):
 
     @abstractmethod
     def rotate_key(self, key: bytes) -> KeyRotation:
-        """Start replacing the cluster key on this member with ``key``, 32 random bytes."""
+        """Start replacing the cluster key on this member with ``key``, 32 random bytes.
+
+        A member that starts with the old key while that is being retired gets `ConfigurationError`.
+        If one of two members fails with a wrong key, the other cannot tell which is right, and
+        waits for up to 24 hours. A member that finishes a rotation to a wrong key before it learns
+        of the right one must be restarted.
+        """
 
     @abstractmethod
     def statistics(self) -> ClusterStatistics:

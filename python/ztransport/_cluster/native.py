@@ -89,6 +89,23 @@ async def open_cluster(
 
     On exit the member announces that it leaves, for up to ``leave_timeout`` seconds, even if the
     block is cancelled. Raises `ConfigurationError` for invalid arguments.
+
+    Of two members with one ``node_id``, one is expelled, and its `Cluster` raises
+    `ConfigurationError`. A draining member instead gives its name up to a replacement: it stops
+    gossiping, its groups keep their last peers, and its waits raise `Closed`. Closing the node
+    before this block ends also ends the membership with `Closed`.
+
+    A member whose certificate lacks its address advertises a name from it, for the others to
+    verify: the host of ``advertise``, the ``node_id``, or else any name without a wildcard. That
+    name counts against the size of the properties. A seed's certificate may also be valid for the
+    seed's host name.
+
+    Gossip opens connections of its own, which count towards `Limits.connections_max`. `Node.peers`
+    omits them, except incoming ones with ``transport="tcp"``, which take no calls.
+
+    A member on ``[::]`` gossips over IPv4 and IPv6. Gossip carries no zones, so with link-local
+    addresses listen on ``[fe80::1%eth0]:9000``, and add the zone to `Member.address` before you
+    dial it.
     """
     check_type("settings", settings, ClusterSettings)
     check_seconds("leave_timeout", leave_timeout)

@@ -1,4 +1,10 @@
-"""Ends the streams that a program has dropped while they were open."""
+"""Ends the streams that a program has dropped while they were open.
+
+A stream that has sent messages and finished stays open until its handler ends, and discards what
+that sends. It is reset earlier if its window is full and it makes no progress for 30 s. If it has
+sent one message and read a part of the response, it is reset after another 256 KiB or 1,024
+messages, or when its slot is needed (`stream_slots.py`). Unacknowledged messages are logged.
+"""
 
 from __future__ import annotations
 

@@ -93,6 +93,10 @@ class Peer(PeerHandle):
         Cancelling the call cancels the peer's handler, and a late reply is dropped. The handler may
         or may not have done its work.
 
+        Under Trio, a request that is sent is a checkpoint, and an expired cancel scope raises
+        `trio.Cancelled`. The scopes' deadline is read once, at the start. If it is extended later,
+        the request raises `DeadlineExceeded` at the original time.
+
         Args:
             subject: The name that selects the peer's handler: 1 to 255 bytes.
             payload: The message, as `bytes` or another buffer.

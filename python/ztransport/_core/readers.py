@@ -3,6 +3,9 @@
 A reader is working from when it takes a message until it requests the next. A ``for`` loop shows
 its end by dropping its iterator. A *bare* read, with ``anext`` or ``next``, does not show whether
 another will follow. So its caller counts as a reader until it ends, or has long stopped reading.
+
+The caller of the drain is never a reader, nor is a task that waits for it or exits the node's
+block.
 """
 
 from __future__ import annotations

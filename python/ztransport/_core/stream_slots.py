@@ -3,6 +3,9 @@
 A dropped stream whose program has sent one message and read a part of the response is a query. Its
 handler may never end, so it is reset when its slot is needed. Any other may be an upload, which is
 never cut.
+
+Without a query to reset, a new stream waits until a dropped one ends. Over ZT/1, it raises
+`LimitExceeded` if none has ended for 5 s.
 """
 
 from __future__ import annotations

@@ -2,6 +2,22 @@
 
 An *upload* is a stream that the program has opened and has only sent on. Nothing else would tell
 the program that its messages were lost.
+
+The block skips this if the program has checked the outcome, by a read or by a wait for all
+acknowledgements:
+
+- Without `finish`, any task's read or wait counts if it came during or after the last send. So the
+  block of a two-way stream, such as a chat, ends at once.
+- After `finish`, only the block's own task counts, because another may merely show progress. A
+  block that has its acknowledgements still waits for the handler, unless it has read.
+- After a single message, another task's read counts once that task has got the reply and ended, as
+  with `asyncio.wait_for`. The block never waits for the handler of a response that it has begun to
+  read.
+- An error that another task got while the block awaited it, as with `asyncio.gather`, is not raised
+  again.
+
+If the wait times out, the handler continues as for a dropped stream. A gRPC server acknowledges all
+messages by ending the call.
 """
 
 from __future__ import annotations

@@ -127,6 +127,15 @@ class Group:
         its health. If no peer was connected, every other use of it raises `ConnectFailed`. A peer
         ends with its connection: look it up for each call. Compare peers with ``==``.
 
+        If the peer ends while a forwarded one-way message waits for its credit, the message goes to
+        the key's next peer. A request fails with a ``retry_safe`` error instead. A peer from
+        `peers` has no key, so messages to it neither wait nor move.
+
+        Keys use rendezvous hashing with each peer's name: a member's name, an address as written in
+        the list, or an address that DNS has returned. Clients therefore agree only if they have the
+        same source. A frozen peer keeps its keys until a call times out. A gRPC server loses them
+        while its connection is being replaced.
+
         Args:
             key: A routing key, as for `request`.
 
@@ -295,6 +304,11 @@ class Group:
 
         With a ``quorum``, nothing is sent until that many nodes are connected. The wait for them
         ends while a quarter of ``timeout``, or a second, is left for the replies.
+
+        A request waits for a peer that is being dialled, even after the quorum is reached. Beyond
+        `Limits.pending_calls_max` or `Limits.pending_bytes_max`, that peer's result is
+        `Overloaded`. A gRPC server cannot be recognised under several addresses, and counts once
+        for each.
 
         Args:
             subject: The name that selects the peer's handler: 1 to 255 bytes.
@@ -554,6 +568,10 @@ def open_group(
 
     A DNS name is resolved every five seconds, and certificates are verified against it. If it stops
     resolving, its last addresses are kept.
+
+    While a peer is unreachable, the name is resolved every second. A member counts as unreachable
+    if another node answers at its address. Calls and streams to a peer that leaves the source still
+    finish. At the end of the group's block, they get the node's ``drain_timeout``.
 
     Args:
         node: The node that dials.

@@ -1,4 +1,10 @@
-"""Health checks of gRPC servers (``grpc.health.v1.Health/Check``)."""
+"""Health checks of gRPC servers (``grpc.health.v1.Health/Check``).
+
+Each check asks about the whole server. It fails on `NOT_SERVING`, `UNAVAILABLE`,
+`DEADLINE_EXCEEDED`, HTTP 502 to 504, or silence. A silent server may only be busy with the group's
+own calls, so it can stay in service until one of those times out. Nor does a check fail while it is
+queued behind an upload that makes progress.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""The rules for retrying a call. They do no I/O, and take the time as an argument."""
+"""The rules for retrying a call. They do no I/O, and take the time as an argument.
+
+A call is tried once at each peer. A group of one or two also tries the same peer again after a
+pause, if the error may be temporary. A call that is too large goes to a peer with a higher limit.
+
+Unlimited retries would multiply the load of overloaded servers, so they have a budget. Every five
+calls add one retry, a group with few calls may still retry 10 a second, and at most 100 are saved
+up. A retry is free if it adds no load: the first peer is disconnected, is shutting down or has no
+handler.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,15 @@
 """Decides which replicas get calls, from the ends of calls, probes and health checks.
 
 Groups, publishers and the edge only report here, and then read the verdict from the replica.
+
+The deadline of a Trio cancel scope counts as a timeout, from Trio 0.31 on. After any other
+cancellation, such as by `asyncio.timeout`, the replica is probed, and ejected only if that fails.
+
+A replica that fails every call at once looks idle, and would attract most calls. So after a stream
+or a gRPC call has failed there, it gets at most an equal share of that subject's calls until one
+succeeds. A stream's outcome is known when it is closed or dropped, and never ejects its replica.
+Rejections such as `NOT_FOUND` are usually the right reply, and count as failures only if one server
+keeps rejecting what the others accept.
 """
 
 from __future__ import annotations

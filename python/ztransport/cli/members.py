@@ -1,4 +1,9 @@
-"""The command `ztransport members`, which joins a cluster as an observer."""
+"""The command `ztransport members`, which joins a cluster as an observer.
+
+Groups and key rotations ignore observers. When the key is rotated, the command exits with status 2
+and names the new epoch. If it was suspended during the whole rotation, it may show all members as
+failed instead.
+"""
 
 from __future__ import annotations
 

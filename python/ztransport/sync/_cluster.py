@@ -112,7 +112,11 @@ class Cluster(Opened[base.Cluster]):
         return MemberEvents(self._loop, self._loop.call(self._inner.events), self._handling)
 
     def converged(self) -> None:
-        """Wait until this member has joined and its view matches those it receives."""
+        """Wait until this member has joined and its view matches those it receives.
+
+        It waits for as long as no seed replies. So give the first member no seeds, or only its own
+        address, as advertised or on loopback.
+        """
         self._loop.run(_wait_for_thread, _is_handler(self._handling), self._inner.converged)
 
     def update_properties(self, properties: Mapping[str, bytes | str]) -> None:
@@ -124,7 +128,13 @@ class Cluster(Opened[base.Cluster]):
         self._loop.do(_wait_for_thread, _is_handler(self._handling), self._inner.leave)
 
     def rotate_key(self, key: bytes) -> KeyRotation:
-        """Start replacing the cluster key on this member with ``key``, 32 random bytes."""
+        """Start replacing the cluster key on this member with ``key``, 32 random bytes.
+
+        A member that starts with the old key while that is being retired gets `ConfigurationError`.
+        If one of two members fails with a wrong key, the other cannot tell which is right, and
+        waits for up to 24 hours. A member that finishes a rotation to a wrong key before it learns
+        of the right one must be restarted.
+        """
         rotation = KeyRotation(self._loop.call(self._inner.rotate_key, key), self._loop)
         rotation._handling = self._handling
         return rotation

@@ -7,6 +7,11 @@ So the background loop gets an OS thread, in which no signal handler runs.
 The program's own code still runs in greenlets of the program's thread, because gevent's sockets
 work only in the thread that created them. These workers pass a signal's exception on to the main
 greenlet, and continue.
+
+Handlers, logging handlers and the functions of a `TLSConfig` run in such workers. The callbacks
+`where` and `allocate`, and the span processor of streams, run in the loop's thread. Each greenlet
+has its own `timeout`. A node that was opened before the patches blocks all greenlets during each
+call, and logs a warning.
 """
 
 from __future__ import annotations

@@ -219,6 +219,16 @@ class Stream(StreamMethods):
 
     Without a block, the stream opens when it is first used, and stays open until `close`. One that
     nothing refers to any more is closed, and acknowledges nothing more.
+
+    The end of a block does not wait if the program has checked the outcome itself, by reading or by
+    waiting for all acknowledgements after its last send. After `finish`, that must happen in the
+    block's own thread. If a client leaves cleanly, with nothing unread and either side finished,
+    the handler continues. The last message that the client has read then stays unacknowledged,
+    which is logged.
+
+    A handler's refusal, such as `Overloaded`, is ``retry_safe`` only before it has received or sent
+    a message. If a dropped stream's handler still sends, its messages are discarded without an
+    acknowledgement.
     """
 
     __slots__ = ()

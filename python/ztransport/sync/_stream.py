@@ -482,6 +482,10 @@ class StreamMethods(Closable[awaited.Stream]):
 
         If it fails or is interrupted after the unit has begun to arrive, it resets the stream.
 
+        Ordinary messages may come between units, and units that arrived before a reset can still be
+        read. After a failure, a buffer from ``allocate`` may be partly filled, but is no longer
+        written to.
+
         Args:
             bytes_max: The maximum size of all parts together. Default: 64 MiB.
             allocate: A function that is called with the size of each part in order, and returns a

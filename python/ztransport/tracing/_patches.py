@@ -83,6 +83,26 @@ def instrument(tracer_provider: TracerProvider | None = None) -> None:
 
     It applies to Trio, asyncio and `ztransport.sync`. A stream's span ends with its block.
     Without one, it ends when the stream is read to its end, closed or dropped.
+
+    A handler's span lasts until a deferred reply is sent, but does not include the wait for a
+    forwarded call. The calls of a handler carry its caller's baggage.
+
+    A span has the status ``ERROR`` if its call or handler fails or is cancelled.
+    `Peer.request_many` and `Group.request_all` have one span, which fails with any result unless
+    the ``quorum`` is reached. A handler's span does not fail when the caller closes the stream. Of
+    the gRPC statuses that a handler can choose, it fails only for ``UNKNOWN``,
+    ``DEADLINE_EXCEEDED``, ``UNIMPLEMENTED``, ``INTERNAL``, ``UNAVAILABLE`` and ``DATA_LOSS``.
+
+    The attributes follow OpenTelemetry's conventions for RPC:
+
+    - ``rpc.system``: ``grpc`` or ``ztransport``.
+    - ``rpc.method``: the subject, which also names the span. If a gRPC method is unknown, or a
+      prefix handler denies the call, it is ``_OTHER``, the span is named ``grpc``, and
+      ``rpc.method_original`` has the subject.
+    - ``server.address``, ``server.port``: the called peer, or a group's name.
+    - ``client.address``, ``client.port``: a handler's caller.
+    - ``rpc.grpc.status_code``: the status as a number, if known.
+    - ``error.type``: a failure's gRPC status, or else the class of the exception.
     """
     with _replacing:
         if not _replaced:
