@@ -1,4 +1,4 @@
-"""A server with an event loop in each thread. docs/guide/cores.md runs it."""
+"""A server with an event loop in each thread. docs/guide/performance.md runs it."""
 
 import asyncio
 import signal

@@ -1,7 +1,7 @@
 """A work queue on several brokers, behind a gateway, with gossip and mutual TLS.
 
-docs/guide/broker.md builds it step by step, and docs/guide/restarts.md deploys it. Jobs live in
-memory: a broker hands them over on SIGTERM, and loses them if it is killed.
+docs/guide/broker.md builds it step by step. Jobs live in memory: a broker hands them over on
+SIGTERM, and loses them if it is killed.
 
     python work_queue.py broker|gateway|worker NAME ADDRESS
     python work_queue.py put JOB...

@@ -171,8 +171,8 @@ def run_page(page: Path, folder: Path, *replacements: Path) -> None:
         (folder / example.name).write_text(example.read_text().replace("127.0.0.1", address))
     with terminals() as running:
         for block in blocks(page, address):
-            if IS_FREE_THREADED and block.text.startswith("$ python gevent_"):
-                continue  # gevent has no wheel for this Python.
+            if IS_FREE_THREADED and block.name == "green.conf.py":
+                break  # gevent has no wheel for this Python.
             if block.kind == "console":
                 run_terminal(block, folder, running)
             elif block.name:
@@ -212,6 +212,23 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: 
 def test_a_page_on_topics_prints_the_same_when_it_is_typed_again(name, tmp_path):
     for _ in range(2):
         run_page(ROOT / f"docs/{name}.md", tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["first-program", "restarts"])
+def test_a_server_of_the_tutorial_exits_cleanly_on_sigterm(name, tmp_path):
+    page = ROOT / f"docs/guide/{name}.md"
+    with terminals() as running:
+        for block in blocks(page, address_of(page)):
+            if block.kind != "console":
+                (tmp_path / (block.name or "fragment")).write_text(block.text)
+                continue
+            run_terminal(block, tmp_path, running)
+            if block.name:
+                server = running[block.name].process
+                break
+        server.terminate()
+        assert server.wait() == 0
 
 
 def test_the_work_queue_example_is_short() -> None:

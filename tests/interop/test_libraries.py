@@ -194,8 +194,8 @@ with ztransport.sync.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None
 def test_sentry_as_the_guide_sets_it_up_gets_each_failure_with_its_own_user(monkeypatch):
     """It has its own process, because Sentry patches `logging` and other libraries for good."""
     monkeypatch.setenv("SENTRY_DSN", "")
-    blocks = BLOCK.findall((tree.ROOT / "docs/guide/handlers.md").read_text())
-    guide = next(text for _, name, text in blocks if name == "sentry_scope.py")
+    blocks = BLOCK.findall((tree.ROOT / "docs/guide/recipes.md").read_text())
+    guide = next(text for _, _, text in blocks if "sentry_sdk" in text)
     users = subprocess.check_output([sys.executable, "-c", guide + SENTRY_PROGRAM], text=True)
     assert users.split() == ["ann", "None"] * 7
 

@@ -157,6 +157,25 @@ def test_a_signal_handler_may_close(closed, place):
     assert run(program) == "[]"
 
 
+def test_a_signal_handler_in_the_hub_may_wait_only_if_gevent_has_registered_it():
+    program = """
+        import gevent.queue
+        results = gevent.queue.Queue()
+
+        def report(*_):
+            try:
+                results.put(peer.request("echo", b"served").decode())
+            except zt.WrongThread:
+                results.put("refused")
+
+        for register in (signal.signal, gevent.signal_handler):
+            register(signal.SIGTERM, report)
+            kill_in("hub")
+            print(results.get())
+    """
+    assert run(program).split() == ["refused", "served"]
+
+
 def test_a_gevent_timeout_takes_no_message():
     program = """
         node.handle_stream("echo", lambda stream: [*map(stream.send, stream)] and None)

@@ -1,4 +1,4 @@
-"""The tables of timeouts in docs/guide/concepts.md match the code."""
+"""The table of timeouts in docs/guide/requests.md matches the code."""
 
 import inspect
 import math
@@ -10,7 +10,7 @@ import pytest
 import ztransport as zt
 from tests.support import tree
 
-SECTION = tree.text_of("docs/guide/concepts.md").partition("## Timeouts")[2]
+SECTION = tree.text_of("docs/guide/requests.md").partition("## Timeouts")[2].partition("\n## ")[0]
 ROW = re.compile(r"^\| (`.+?) \| (.+?) \| (.+?) \|", re.MULTILINE)
 DOCUMENTED = {
     (name, argument): default
