@@ -6,7 +6,7 @@ import pytest
 
 import ztransport as zt
 from tests.support import tree
-from tests.support.backends import TrioBackend, asyncio_backends, pair
+from tests.support.backends import AsyncioBackend, TrioBackend, pair
 from tests.support.pages import BLOCK
 
 
@@ -37,7 +37,7 @@ async def test_recreating_a_nested_calls_error_makes_it_retry_safe(wrapped, is_r
     assert raised.value.retry_safe is is_retry_safe
 
 
-@asyncio_backends
+@pytest.mark.parametrize("backend", [AsyncioBackend()], ids=["asyncio"])
 async def test_the_shielded_commit_outlasts_its_caller_and_holds_up_a_drain(backend):
     has_begun, may_end, committed = asyncio.Event(), asyncio.Event(), []
 
@@ -63,7 +63,7 @@ async def test_the_shielded_commit_outlasts_its_caller_and_holds_up_a_drain(back
     assert committed == [b"tea"]
 
 
-@asyncio_backends
+@pytest.mark.parametrize("backend", [AsyncioBackend()], ids=["asyncio"])
 async def test_a_handler_whose_task_the_program_cancels_is_not_safe_to_retry(backend):
     async def work(_):
         asyncio.current_task().cancel()
