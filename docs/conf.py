@@ -47,6 +47,7 @@ extensions = [
     "sphinx_copybutton",
     "api_links",
     "api_pages",
+    "blocking_pages",
     "checkout_links",
     "code_tables",
     "command_help",

@@ -40,6 +40,17 @@ def _section(title: str, text: str) -> nodes.section:
     return nodes.section("", nodes.title(text=title), block, ids=[nodes.make_id(title)])
 
 
+def _listed(title: str, options: list[str]) -> str:
+    """Return the text of shared options. Limits get only their names and defaults."""
+    if not title.startswith("Limits"):
+        return "".join(options)
+    lines = []
+    for name, placeholder, *words in map(str.split, options):
+        default = re.findall(r"\[default: .*\]", " ".join(words))
+        lines.append(f"  {name + ' ' + placeholder:40}{''.join(default)}\n")
+    return "".join(lines)
+
+
 class CommandHelp(SphinxDirective):
     """Inserts the help of every command, or of those below the argument."""
 
@@ -60,7 +71,7 @@ class CommandHelp(SphinxDirective):
         }
         return [
             *(_section(name, _without_shared(texts[name], shared)) for name in texts),
-            *(_section(title, "".join(options)) for title, options in shared.items()),
+            *(_section(title, _listed(title, shared[title])) for title in shared),
         ]
 
 
