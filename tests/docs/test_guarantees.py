@@ -1,4 +1,4 @@
-"""Each promise on the page of guarantees names checks that exist."""
+"""Each promise on the page of guarantees has checks that exist, in the table of tests/README.md."""
 
 import re
 
@@ -7,11 +7,14 @@ from tests.support.tree import ROOT
 
 
 def test_each_guarantee_names_existing_tests_or_scenarios():
-    _, *promises = (ROOT / "docs/reference/guarantees.md").read_text().split("\n## ")
-    assert promises
-    for promise in promises:
-        names = re.findall(r"`(.+?)`", promise.partition("**Checked by:**")[2])
-        assert names, promise
+    page = (ROOT / "docs/reference/guarantees.md").read_text()
+    table = re.findall(
+        r"^\| (\d+\. .+) \| (.+) \|$", (ROOT / "tests/README.md").read_text(), re.MULTILINE
+    )
+    assert [title for title, _ in table] == re.findall(r"^## (.+)", page, re.MULTILINE) != []
+    for title, checks in table:
+        names = re.findall(r"`(.+?)`", checks)
+        assert names, title
         for name in set(names) - set(SCENARIOS):
             path, _, function = name.partition("::")
             assert f"def {function or 'test_'}" in (ROOT / path).read_text()

@@ -42,7 +42,12 @@ def test_an_unsupported_option_warns_at_the_callers_line():
 
 
 @pytest.mark.parametrize(
-    "option", [("grpc.max_send_message_length", "1MB"), ("grpc.authorization_policy_provider", 1)]
+    "option",
+    [
+        ("grpc.max_send_message_length", "1MB"),
+        ("grpc.authorization_policy_provider", 1),
+        ("grpc.server.max_pending_requests", 100),
+    ],
 )
 def test_an_invalid_value_or_unsupported_security_option_is_rejected_by_name(option):
     with pytest.raises(zt.ConfigurationError, match=option[0]):

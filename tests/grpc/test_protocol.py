@@ -58,6 +58,18 @@ def test_a_stream_to_an_unknown_method_fails_as_unimplemented_before_its_first_m
     requests.put(None)
 
 
+def test_the_values_of_a_repeated_header_are_joined_with_commas(node, client):
+    node.handle("a.B/C", lambda message: message.metadata["tag"])
+    call = client.channel.unary_unary("/a.B/C")
+    assert call(b"", TIMEOUT_S, [("tag", "hot"), ("tag", "green")]) == b"hot,green"
+
+
+def test_oversized_request_headers_get_the_http_status_431(node, client):
+    node.handle("a.B/C", lambda _: b"")
+    call = client.channel.unary_unary("/a.B/C").future(b"", TIMEOUT_S, [("tag", "x" * 40_000)])
+    assert "431" in call.details()
+
+
 def test_a_stream_handler_for_the_empty_prefix_serves_every_method_without_a_handler(node, client):
     def any_method(stream):
         stream.set_headers([("k", value) for key, value in stream.metadata_pairs if key == "k"])

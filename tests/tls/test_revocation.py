@@ -90,8 +90,11 @@ async def test_an_operator_sees_a_revocation_an_expiry_and_a_renewal(caplog):
         assert await refusal(server, files("intern")) is zt.CertificateRevoked
         assert await refusal(server, files("billing")) is None
 
-        publish_list("root", "-crl_lastupdate 20200101000000Z -crlsec 8")
-        await until(lambda: "list of CN=root in root.crl expired at" in caplog.text)
+        async with connected(server, files("billing")) as billing:
+            publish_list("root", "-crl_lastupdate 20200101000000Z -crlsec 8")
+            await until(lambda: "list of CN=root in root.crl expired at" in caplog.text)
+            server.handle("ping", lambda _: b"open")
+            assert await billing.request("ping", b"") == b"open"
         assert "list of CN=root in root.crl expires at" in caplog.text
         assert expiries(server)["CN=root"] <= time.time() < expiries(server)["CN=issuing"]
         assert await refusal(server, files("billing")) is zt.TLSError

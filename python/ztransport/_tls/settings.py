@@ -98,6 +98,14 @@ class TLSConfig:
     or a function that returns bytes. Only version 3 certificates with CA:TRUE act as CAs. Others
     are pins: they match exactly the peer's certificate, and replace the host name check. A file
     with only ``#`` comments trusts nobody.
+
+    If a CA and its issuer are both trusted, a chain is verified up to the issuer, whose revocation
+    list and constraints therefore apply. An unreadable certificate is skipped with a warning, and
+    an expired CA is ignored, as are OpenSSL's settings in a ``TRUSTED CERTIFICATE``. A peer may
+    present 16 certificates, of which 3 may have the same subject.
+
+    A PKCS#12 store is decrypted with ``private_key_password``. Of the chains of its keys, only the
+    first is trusted.
     """
     client_auth: ClientAuth = _NO_CLIENT_AUTH
     """Whether a listener requests or requires a certificate from dialers.
@@ -135,20 +143,31 @@ class TLSConfig:
     - ``"standard"``: X.509 version 3, strong keys and signatures, and an extended key usage, if
       present, that allows the role.
     - ``"strict"``: also requires the extended key usage, digitalSignature, and a ``trust`` other
-      than the node's own chain.
-    - ``"spiffe"``: an X.509-SVID of the node's trust domain. Host names are not checked.
+      than the node's own chain. It refuses a leaf with CA:TRUE, and a key that others can read.
+    - ``"spiffe"``: an X.509-SVID of the node's trust domain. Host names are not checked. A peer of
+      another domain needs a pattern in ``allowed_identities`` that names that domain.
     - ``"zeebe"``: what Zeebe accepts, including version 1 leaves directly below a trusted CA. Host
       names are checked if the certificate has any, and a writable key is only a warning.
     - ``"grpcio"``: what grpcio accepts, including version 1 roots, and version 1 leaves directly
-      below a trusted CA. Faults of the node's own certificate are only warnings.
+      below a trusted CA. Faults of the node's own certificate are only warnings, and a CA may have
+      the node's own key.
     """
     crl_paths: Sequence[str | PathLike[str]] = ()
     """Files of revocation lists. If there are any, each CA above a peer needs a current one.
 
     A listener must then state ``client_auth``: ``"none"`` if they are only for dialled servers.
+
+    A new list lifts a revocation only if it is later: neither its date nor its CRL number is lower,
+    and one of them is higher. A list for a distribution point covers the certificates that name
+    that point or none. If a CA has two keys, the full list of either revokes the certificates of
+    both, unless the other key has its own list for them.
     """
     accept: Accept = "tls"
-    """Whether listeners accept TLS, plaintext or both, unless ``open_node`` overrides it."""
+    """Whether listeners accept TLS, plaintext or both, unless ``open_node`` overrides it.
+
+    A plaintext peer cannot use the node id of a peer that has a certificate. If it came first, its
+    connections are drained and closed.
+    """
     dial: Dial = "tls"
     """Whether the node dials with TLS or in plaintext, unless ``open_node`` overrides it."""
     close_at_expiry: bool = False

@@ -1,7 +1,8 @@
 """The format of `Delivery.position`.
 
 One partition's position is an offset and an epoch. A whole topic's position is `MARK`, followed by
-the position of each partition.
+the position of each partition. A topic with a single partition has no mark, unless the subscriber
+passed ``partition="all"`` or a position with one. A position without the mark means partition 0.
 """
 
 from __future__ import annotations

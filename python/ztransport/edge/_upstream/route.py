@@ -1,4 +1,9 @@
-"""Routes a call to an upstream: load balancing, retries, forwarded metadata and error statuses."""
+"""Routes a call to an upstream: load balancing, retries, forwarded metadata and error statuses.
+
+An upstream that fails calls at once has few in flight, and would attract the most. So it gets at
+most an equal share. Failures are tracked for each caller, so one caller's cannot steer the calls of
+others. Unlike in a group, ordinary rejections count as failures, except for `_BROKER_REJECTIONS`.
+"""
 
 from __future__ import annotations
 

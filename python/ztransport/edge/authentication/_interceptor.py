@@ -91,6 +91,10 @@ class Authentication:
     alone, and its certificate does not name it. A header ``x-forwarded-for`` is replaced by the
     client's address as the edge knows it.
 
+    An interceptor that replaces this one can still read the client's ``caller`` and the like, which
+    the edge drops afterwards. To forward one that you have verified, set it to a copy:
+    ``call.metadata[name] = bytes(call.metadata[name])``.
+
     A stream ends with ``UNAVAILABLE`` when the token that opened it expires. Clients then open it
     again with a new token. It ends with ``UNAUTHENTICATED`` when its user is removed, its password
     changed, its token's signing key withdrawn, or its client certificate has expired.
