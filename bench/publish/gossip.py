@@ -19,7 +19,7 @@ def paragraphs(simulation: Record) -> list[str]:
     seal_us, open_us = (results[step]["p50"] / 1_000 for step in ("seal", "open"))
     times = (
         f"**Sealing a full datagram of {results['datagram_bytes']:,} bytes takes "
-        f"{seal_us:.1f} µs, and opening the datagram takes {open_us:.1f} µs.**"
+        f"{seal_us:.1f} µs, and opening it takes {open_us:.1f} µs.**"
     )
     method = "These are the medians of a loop in Rust, with ChaCha20-Poly1305."
     return [times, f"{method} They were measured {readme.machine(simulation)}."]
