@@ -224,7 +224,7 @@ def _against_tasks(samples: Samples, header: str, titles: Mapping[str, str]) -> 
         [title, *(gain(*pair, work) for pair in TASK_RIVALS.values())]
         for work, title in titles.items()
     ]
-    lead = "The next table divides the rival's CPU time by ours, so ztransport is ahead above 1."
+    lead = "The next table divides the rival's CPU time by ours."
     return f"{lead}\n\n{table([header, *TASK_RIVALS], rows)}"
 
 

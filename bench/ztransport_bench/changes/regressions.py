@@ -1,4 +1,8 @@
-"""Decides whether a run passes against an earlier one: no regression, and no broken variant."""
+"""Decides whether a run passes against an earlier one: no regression, and no broken variant.
+
+B may lack `gateway-tls` without a fault, unless A asked for that variant by name. Payload files of
+`--sizes` are matched by their names, whatever their contents.
+"""
 
 from __future__ import annotations
 

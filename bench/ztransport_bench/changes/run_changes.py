@@ -5,6 +5,25 @@ run also measures a reference, a plaintext echo without the user's code, and the
 is divided out. It needs the same build of ztransport in both runs. A closed loop drifts far more
 than an open one, so each has a reference of its kind. Without one, a ratio is uncorrected.
 Not every workload follows the reference, so a regression must also show in the measured figures.
+
+The reference's closed loop has 1,024 messages of 128 bytes in flight, and its open loop has the
+workload's rate and path. Only the share of the time in which a variant computes is corrected,
+because waiting does not depend on the machine's speed.
+
+Runs with different numbers of messages in flight compare in throughput only if both have found
+their peak. A loss must then exceed the threshold by `PLATEAU_SHARE`, unless the user's handler
+limits the throughput by itself.
+
+The machine's stalls raise a p99, so the new run's p99 must also exceed these bounds, which are four
+times as high if that run was disturbed:
+
+- In short windows, the earlier p99 plus twice the p99 of the new run's send delays. A send delay is
+  the time by which the load generator was late, and so shows how long the machine stalled.
+- Under sustained load, four times the earlier p99, the earlier run's slowest request, and twice the
+  new run's longest send delay.
+
+Except in a profile's first workload, a p99 is judged only if both runs have 1,000 samples. For the
+64 KiB requests of `brief`, that takes `--blocks 12`.
 """
 
 from __future__ import annotations

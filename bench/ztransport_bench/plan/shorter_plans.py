@@ -1,4 +1,16 @@
-"""The plans among which `--duration` chooses, from the longest to the shortest."""
+"""The plans among which `--duration` chooses, from the longest to the shortest.
+
+A long duration first adds blocks, up to 24, and then lengthens them. A short one keeps what the
+user has named, and cuts the rest in this order:
+
+- The rates, to a single one.
+- The variants, to plaintext, the control, TLS, and one proxy that encrypts the same hops. Mutual
+  TLS stays if it has a `--command`.
+- The blocks, to six.
+- The workloads, to the profile's first.
+
+After that, `run/duration_plan.py` lets several blocks share their processes.
+"""
 
 from __future__ import annotations
 

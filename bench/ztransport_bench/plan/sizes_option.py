@@ -1,4 +1,9 @@
-"""Reads the list of `--sizes`, whose items are numbers of bytes or payload files."""
+"""Reads the list of `--sizes`, whose items are numbers of bytes or payload files.
+
+Commas separate the items, so `65,536` is two sizes. No two may have the same number of bytes,
+because each becomes a workload with a name such as `custom-4096`. The smoke test uses the largest.
+With the user's code or a budget, each size gets its own sustained load.
+"""
 
 from __future__ import annotations
 

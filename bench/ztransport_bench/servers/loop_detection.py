@@ -2,6 +2,11 @@
 
 Trying each loop is not enough. On the wrong one, code may catch the error and reply with a
 fallback, take long to start, or leave a lock behind.
+
+So this looks for Trio or asyncio in the handler's calls, and then in the imports of the user's
+modules and their libraries. With both or neither, a run takes Trio for clusters and synchronous
+handlers, and asyncio otherwise. If the smoke test then fails for the wrong loop, it tries the other
+one, except for the server's handlers that a `--client` calls.
 """
 
 from __future__ import annotations

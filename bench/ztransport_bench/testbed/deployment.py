@@ -1,4 +1,8 @@
-"""The local processes behind a target, whose CPU time counts as its server's."""
+"""The local processes behind a target, whose CPU time counts as its server's.
+
+A `pid` may be a thread's id, and then stands for its whole process. It must name a process that
+serves: that process or a descendant needs a TCP socket or a named Unix socket.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""Gives both sides of `--before` the same files where Git does not, or names those that differ."""
+"""Gives both sides of `--before` the same files where Git does not, or names those that differ.
+
+The files are those that the new code imports or opens in its smoke test, including SQLite
+databases. The copies have mode 0600, and are deleted after the run. These differences go unseen:
+
+- A file that C code or a child process opens, or that the code first uses after the smoke test.
+- A file or folder whose existence the code only checks.
+- A library, unless a file such as `pyproject.toml`, `requirements.txt` or `uv.lock` shows the
+  change.
+"""
 
 from __future__ import annotations
 

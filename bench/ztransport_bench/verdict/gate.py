@@ -14,6 +14,9 @@ that the program is healthy. It makes these findings, in this order:
 
 The worst finding is the outcome, and the first among equals. So a failure outweighs any doubt, and
 a check passes only what the run has shown. `report/check_line.py` puts the outcome into words.
+
+A run without an encrypted variant is judged by its plaintext ones. With `--before`, a crash of the
+earlier code is reported, but fails nothing.
 """
 
 from __future__ import annotations
