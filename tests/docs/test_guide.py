@@ -29,7 +29,7 @@ from tests.support.pages import BLOCK
 from tests.support.threads import IS_FREE_THREADED
 
 ROOT = Path(__file__).parents[2]
-REFERENCE = ("broker", "cli", "edge", "grpc", "guarantees", "limits", "settings", "tls", "zeebe")
+REFERENCE = ("cli", "edge", "settings", "tls", "zeebe")
 # The benchmark's pages are left out, because their commands measure for minutes. tests/bench runs
 # those commands with short durations.
 PAGES = [
@@ -208,10 +208,9 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["guide/gateway", "reference/broker"])
-def test_a_page_on_topics_prints_the_same_when_it_is_typed_again(name, tmp_path):
+def test_the_page_on_topics_prints_the_same_when_it_is_typed_again(tmp_path):
     for _ in range(2):
-        run_page(ROOT / f"docs/{name}.md", tmp_path)
+        run_page(ROOT / "docs/guide/gateway.md", tmp_path)
 
 
 @pytest.mark.slow

@@ -90,6 +90,9 @@ class Peer(PeerHandle):
         The call waits while the peer reconnects. After an error, `Error.retry_safe` says whether a
         retry is safe.
 
+        A timeout lasts at least 1 ms. One above 49 days does not appear in the handler's
+        `Message.deadline`, so only the caller enforces it.
+
         Cancelling the call cancels the peer's handler, and a late reply is dropped. The handler may
         or may not have done its work.
 
@@ -202,6 +205,9 @@ class Peer(PeerHandle):
 
         Returns when the message is queued, not when it has arrived. If it fails or is cancelled, it
         has sent nothing.
+
+        Senders that wait on one subject resume in the order in which they began to wait. The first
+        may use up all new credit, so later ones can time out under a lasting overload.
 
         A task that sends continuously yields at least every millisecond. Under Trio, it notices its
         cancellation or deadline within 0.1 ms.

@@ -57,6 +57,9 @@ class TLSConfig:
     second, and `Node.reload_tls` fetches everything again. New handshakes use the result if all of
     it is valid. Otherwise they use the previous settings, and any valid new revocation list. Key
     and password never appear in the ``repr`` or in an error.
+
+    If a function returns a path, that file is watched too. But a node whose settings named no file
+    when it opened watches nothing.
     """
 
     certificate_chain_path: str | PathLike[str] | None = None

@@ -1,6 +1,6 @@
 """Reads settings from Zeebe's YAML file and environment variables.
 
-A setting means what it means in Zeebe, or is refused. docs/reference/settings.md lists the forms.
+A setting means what it means in Zeebe, or is refused. docs/reference/zeebe.md lists the forms.
 """
 
 from __future__ import annotations

@@ -273,6 +273,9 @@ class Peer(Closable[awaited.Peer]):
         The call waits while the peer reconnects. After an error, `Error.retry_safe` says whether a
         retry is safe.
 
+        A timeout lasts at least 1 ms. One above 49 days does not appear in the handler's
+        `Message.deadline`, so only the caller enforces it.
+
         Args:
             subject: The name that selects the peer's handler: 1 to 255 bytes.
             payload: The message, as `bytes` or another buffer.
