@@ -16,7 +16,7 @@ from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
 from sphinx.util.nodes import make_refnode
 
-PAGES = re.compile(r"index|install|upgrading|(guide|reference)/(?!api/|benchmark).*")
+PAGES = re.compile(r"index|install|(guide|reference)/(?!api/|benchmark).*")
 """The pages whose inline code is Python. Others name Rust types or protocol fields."""
 
 NAME = re.compile(r"(?:await |raise )?(\w+(?:\.\w+)*)(?:\(.*\))?")
