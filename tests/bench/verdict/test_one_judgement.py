@@ -124,7 +124,7 @@ def test_no_advice_recommends_a_rate_that_the_truth_or_the_record_refutes(world)
             assert name not in {*decision.ruled_out, *decision.inconclusive}
             assert re.search(rf"(?m)^{words.way(name)} .* within$", text)
             assert budget_s > PAUSE_S or rate < min(paused, default=math.inf)
-            if world.summary._steps and budget_s <= BUDGET_S:
+            if world.summary.steps and budget_s <= BUDGET_S:
                 assert rate <= overall.capacity[name].rate
 
 
@@ -142,7 +142,7 @@ def test_only_a_sustained_load_that_passed_gives_a_rate_to_plan_with(world):
         assert found.decision.sustained_rate is None
         assert "Plan with" not in found.recommendation
         assert not any(row["sustained_rate"] for row in rows)
-    elif world.summary._steps:
+    elif world.summary.steps:
         assert f"Plan with {found.decision.sustained_rate:,.0f} " in found.recommendation
     if rate := found.decision.sustained_rate:
         assert decide(world.summary, rate).recommended
