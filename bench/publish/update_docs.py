@@ -64,7 +64,6 @@ __all__ = [
     "ratios",
     "section",
     "sections",
-    "speeds",
 ]
 
 README = Path("README.md")
@@ -143,12 +142,6 @@ def _svg(figure: Figure, name: str, title: str) -> str:
     from ztransport_bench.report.charts import plots
 
     return plots.svg(figure, name, title).replace("currentColor", plots.INK)
-
-
-def speeds(record: Path) -> str:
-    """Build a marked table of each transport's rates, which the pages show as a chart."""
-    table = tables.speeds(tables.samples_of(records.read(record)))
-    return _marked("speeds", record, [table])
 
 
 def ratios(record: Path) -> str:

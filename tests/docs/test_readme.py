@@ -17,6 +17,7 @@ import trio
 
 import ztransport
 from comparisons import commands
+from comparisons.contenders import tables
 from publish import readme, results, second_processor, update_docs
 from tests.support.bench_choices import CPU_US, summary_of
 from tests.support.bench_results import result_of
@@ -193,9 +194,8 @@ def test_a_comparison_names_its_versions_and_steal_time(stolen, shown, tmp_path,
 
 
 def published_speeds() -> str:
-    return update_docs.speeds(
-        ROOT / re.search(r"<!-- contenders: (\S+)", TEXTS[update_docs.COMPARISONS])[1]
-    )
+    record = ROOT / re.search(r"<!-- contenders: (\S+)", TEXTS[update_docs.COMPARISONS])[1]
+    return tables.speeds(tables.samples_of(records.read(record)))
 
 
 def test_the_chart_comparing_transports_shows_every_rate_of_its_record() -> None:

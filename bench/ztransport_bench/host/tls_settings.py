@@ -4,11 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-# scripts/proxies.py imports this module before the extension is built.
-if TYPE_CHECKING:
-    import ztransport as zt
 
 __all__ = [
     "ALPN",
@@ -23,7 +18,6 @@ __all__ = [
     "confine_openssl",
     "issue",
     "new_pems",
-    "tls_config",
     "write",
 ]
 
@@ -70,7 +64,7 @@ class Files:
 
 def new_pems(*hosts: str) -> dict[str, bytes]:
     """Issue one ECDSA P-256 leaf from a new CA; return the PEMs in the order of `Files`."""
-    from ztransport import certs
+    from ztransport import certs  # scripts/proxies.py imports this module before the build.
 
     ca = certs.create_authority("ztransport bench")
     leaf = ca.issue(list(dict.fromkeys([SERVER_NAME, "127.0.0.1", *hosts])))
@@ -127,20 +121,3 @@ def certificate(chain_pem: bytes) -> dict[str, object]:
         "chain_certificates": len(chain),
         "chain_bytes": sum(len(certificate.public_bytes(Encoding.DER)) for certificate in chain),
     }
-
-
-def tls_config(secured: str, files: Files, *, listening: bool) -> zt.TLSConfig | None:
-    """Return the TLS settings for one end of a "plain", "tls" or "mtls" hop."""
-    import ztransport as zt
-
-    if secured == "plain":
-        return None
-    has_own = listening or secured == "mtls"
-    return zt.TLSConfig(
-        certificate_chain_path=files.chain_path if has_own else None,
-        private_key_path=files.key_path if has_own else None,
-        trust=(files.trust_path,),
-        client_auth="required" if listening and secured == "mtls" else "none",
-        cipher_suites=(files.cipher_suite,),
-        groups=(GROUP,),
-    )

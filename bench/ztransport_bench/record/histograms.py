@@ -112,10 +112,6 @@ class Histogram:
         """The number of recorded values."""
         return self._total
 
-    def merge(self, other: Histogram) -> Histogram:
-        """Return a new histogram that counts the values of both."""
-        return Histogram(_dense_sum(self, other))
-
     def value_at(self, quantile: float) -> int:
         """Return a quantile in nanoseconds, or 0 if the histogram is empty.
 

@@ -11,7 +11,7 @@ from ztransport_bench.record.file import Record
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """A manifest's "scenario". A key that is absent or null has its default here."""
+    """What reports read of a manifest's "scenario". An absent or null key has its default here."""
 
     variants: Sequence[str] = ()
     workloads: Sequence[str] = ()
@@ -41,10 +41,6 @@ class Scenario:
     """The title of each workload."""
     calibration: Mapping[str, Record] = field(default_factory=dict)
     """By workload, the results of the probes before the first block."""
-    peaks: Mapping[str, float] = field(default_factory=dict)
-    """By workload, the calibrated closed-loop throughput on which offered rates are based."""
-    sweeps: Mapping[str, Sequence[float]] = field(default_factory=dict)
-    """By workload, the rates that are offered."""
     placement: Mapping[str, int] = field(default_factory=dict)
     """The core of each role."""
     cluster_placement: Mapping[str, int] = field(default_factory=dict)
@@ -55,8 +51,6 @@ class Scenario:
     """The profile's rate for measuring latency. A slow workload is offered less."""
     is_rate_sweep: bool = False
     """Whether the run chose `rates_asked` itself, for `--rate auto`."""
-    staircases: Mapping[str, Record] = field(default_factory=dict)
-    """By workload, the length of the capacity search's windows, and each variant's first rate."""
     staircase_budget_s: float | None = None
     """The budget for the p99 that the capacity search follows."""
     staircase_fit: bool = False
@@ -65,8 +59,6 @@ class Scenario:
     """Only in records of 0.6.0: the highest rate offered, by workload and variant."""
     duration_s: float | None = None
     """The value of `--duration`."""
-    sized: Record | None = None
-    """The profile's fields that were changed to fit `--duration`; None until the plan is sized."""
     settling: Record = field(default_factory=dict)
     """With `--command`, the `requests` that warm each new server, and whether it `is_settled`."""
     open_s: float | None = None

@@ -15,7 +15,7 @@ from distributed import Client, Security
 
 import ztransport_bench
 from tests.support.addresses import free_port
-from ztransport import sync
+from ztransport import TLSConfig, sync
 from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.record import histograms
@@ -194,7 +194,12 @@ def test_dask_workers_split_the_request_rate_to_an_external_target_and_get_its_t
     cluster, tmp_path
 ):
     files = tls_settings.issue(tmp_path)
-    tls = tls_settings.tls_config("mtls", files, listening=True)
+    tls = TLSConfig(
+        certificate_chain_path=files.chain_path,
+        private_key_path=files.key_path,
+        trust=(files.trust_path,),
+        client_auth="required",
+    )
     with sync.open_node("127.0.0.1:0", cluster="shop", node_id="server", tls=tls) as node:
         node.handle("echo", lambda message: message.payload)
         own = "ca=bench.trust.pem&cert=bench.chain.pem&key=bench.key.pem"

@@ -18,6 +18,7 @@ from ztransport_bench.record.histograms import (
     ENCODED_BYTES_MAX,
     VALUE_NS_MAX,
     Histogram,
+    merged,
 )
 
 VALUES = st.lists(st.integers(0, VALUE_NS_MAX), max_size=200)
@@ -37,7 +38,7 @@ def test_encoding_and_decoding_a_histogram_round_trips(values: list[int]) -> Non
 @given(VALUES, VALUES)
 def test_merging_equals_one_histogram_of_all_the_values(one: list[int], other: list[int]) -> None:
     before = Histogram.of(one)
-    assert before.merge(Histogram.of(other)) == Histogram.of(one + other)
+    assert merged([before, Histogram.of(other)]) == Histogram.of(one + other)
     assert before == Histogram.of(one), "merge must leave its parts alone"
 
 
@@ -61,7 +62,7 @@ def test_a_histogram_encoded_by_the_hdrhistogram_library_is_decoded() -> None:
 def test_an_empty_histogram_has_count_and_quantiles_of_zero() -> None:
     empty = Histogram.of([])
     assert (empty.count, empty.value_at(0.99)) == (0, 0)
-    assert Histogram.decode(packed([])).merge(Histogram.of([7])).value_at(1) == 7
+    assert merged([Histogram.decode(packed([])), Histogram.of([7])]).value_at(1) == 7
 
 
 def test_quantiles_never_decrease_and_end_at_the_maximum() -> None:

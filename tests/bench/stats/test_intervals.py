@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from ztransport_bench.record.histograms import Histogram
+from ztransport_bench.record.histograms import Histogram, merged
 from ztransport_bench.stats import intervals
 from ztransport_bench.stats.intervals import DIFFERENCE, INCONCLUSIVE, TIE, Estimate, Round
 
@@ -99,7 +99,7 @@ def test_a_verdict_needs_six_measurements_from_at_least_two_server_starts(
 
 def test_a_stall_in_one_of_twelve_server_runs_shows_in_p99_and_widens_its_interval():
     calm = [Histogram.of(range(100_000, 200_000, 100))] * 12
-    stalled = [Histogram.of([50_000_000] * 200).merge(calm[0]), *calm[1:]]
+    stalled = [merged([Histogram.of([50_000_000] * 200), calm[0]]), *calm[1:]]
     steady, unsure = (
         intervals.percentiles(one, [0.99], 12, seed=7)[0.99].estimate() for one in (calm, stalled)
     )

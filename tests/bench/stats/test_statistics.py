@@ -192,7 +192,7 @@ def test_a_repeated_measurement_window_counts_only_once_in_a_ratio() -> None:
 def test_a_percentile_needs_ten_samples_beyond_it(share: float, least: int) -> None:
     few = Histogram.of([1_000] * (least - 1))
     assert histograms.percentile_us(few, share) is None
-    enough = few.merge(Histogram.of([1_000]))
+    enough = histograms.merged([few, Histogram.of([1_000])])
     assert histograms.percentile_us(enough, share) == pytest.approx(1.0, rel=0.002)
 
 
