@@ -126,6 +126,10 @@ pub const OUTPUT_CHUNK_BYTES: usize = FRAGMENT_BYTES_SENT;
 /// The maximum bytes that one `poll_output` returns, unless a single frame is longer. It is large
 /// enough for the output of one loop iteration to go out in one write.
 pub const OUTPUT_POLL_BYTES_MAX: usize = 160 * 1024;
+/// While the send buffer holds this many bytes, stream messages wait in their send queues, where
+/// requests, replies and other streams can overtake them. A socket that keeps up is given its
+/// output before that.
+pub const OUTPUT_BACKLOG_BYTES: usize = 128 * 1024;
 /// The approximate distance between the frame boundaries that the send buffer remembers.
 /// `poll_output` splits long output only at these boundaries.
 pub const OUTPUT_MARK_BYTES: usize = 32 * 1024;

@@ -2,7 +2,7 @@
 //!
 //! A large message is sent one fragment at a time, interleaved with other traffic, so that it does
 //! not block the connection (W-19). Messages of one subject or stream must stay in order, so while
-//! its queue exists, even small messages wait there.
+//! its queue exists, even small messages wait there. So do a stream's small messages on a slow link.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -317,6 +317,22 @@ impl SendQueues {
             self.started -= 1;
             self.ended += 1;
             self.reply_bytes -= cost;
+        }
+    }
+
+    /// Discards the first fragmented message of `key`, and all behind it. The small messages before
+    /// it are still sent, as they would be on a fast link.
+    pub(crate) fn cut_at_fragments(&mut self, key: Key) {
+        let Some(queue) = self.queues.get_mut(&key) else {
+            return;
+        };
+        match queue.items.iter().position(Item::has_fragments) {
+            None => {}
+            Some(0) => self.remove(key),
+            Some(kept) => {
+                let discarded = queue.items.drain(kept..);
+                self.bytes -= discarded.map(|item| item.cost()).sum::<usize>();
+            }
         }
     }
 

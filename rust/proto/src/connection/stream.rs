@@ -265,7 +265,10 @@ impl Connection {
         }
         self.statistics.sent.streams.add(size);
         let header = Header::new(Kind::StreamData, 0, 0, id);
-        self.put_message(Key::Stream(id), header, &[], body);
+        match self.output.is_backed_up() {
+            true => self.queue_message(Key::Stream(id), header, &[], body.into_bytes()),
+            false => self.put_message(Key::Stream(id), header, &[], body),
+        }
         Ok(())
     }
 
@@ -313,7 +316,7 @@ impl Connection {
         };
         stream.reset_sent = true;
         if !stream.finished {
-            self.output.queues.remove(Key::Stream(id));
+            self.output.queues.cut_at_fragments(Key::Stream(id));
         }
         if self.is_closed() {
             return;
@@ -326,7 +329,7 @@ impl Connection {
     }
 
     /// Queues STREAM_END or STREAM_RESET after the stream's messages. Returns whether the frame
-    /// went straight into the send buffer, rather than waiting behind a fragmented message.
+    /// went straight into the send buffer, rather than into the stream's send queue.
     fn put_last(&mut self, header: Header, body: Vec<u8>) -> bool {
         let key = Key::Stream(header.id);
         let is_next = !self.output.queues.contains(key);

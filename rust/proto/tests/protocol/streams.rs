@@ -428,3 +428,63 @@ fn w_34_openings_leave_space_for_the_largest_message_and_wait_for_a_stream_to_cl
     assert!(pair.dialer.take_events().contains(&credit));
     assert!(open(&mut pair).is_ok());
 }
+
+/// Sends messages of 1,000 bytes on a stream of the dialer until it must wait, and returns them.
+fn back_up(pair: &mut Pair, id: u64) -> Vec<Event> {
+    let mut sent = Vec::new();
+    for number in 0..=u8::MAX {
+        let message = [number; 1_000];
+        if (pair
+            .dialer
+            .connection
+            .stream_send(id, Body::Borrowed(&message)))
+        .is_err()
+        {
+            break;
+        }
+        sent.push(data(id, &message));
+    }
+    sent
+}
+
+#[test]
+fn w_19_a_request_overtakes_the_backlog_of_streams_which_keep_their_order() {
+    let mut pair = Pair::with_subject(Limits::default());
+    let ids = [(); 8].map(|()| open(&mut pair));
+    let sent = ids.map(|id| back_up(&mut pair, id));
+    assert!(sent.iter().map(Vec::len).sum::<usize>() > 500);
+    pair.request(b"quick", 0, 1).unwrap();
+    pair.exchange();
+    let events = pair.acceptor.take_events();
+    let before = events
+        .iter()
+        .take_while(|event| !matches!(event, Event::Request { .. }));
+    assert!(before.count() < 140);
+    for (id, sent) in ids.into_iter().zip(sent) {
+        let is_own =
+            |event: &&Event| matches!(event, Event::StreamData { id: of, .. } if *of == id);
+        assert!(events.iter().filter(is_own).eq(&sent));
+    }
+}
+
+#[test]
+fn w_37_a_reset_follows_the_small_messages_of_a_backlog() {
+    let mut pair = Pair::with_subject(Limits::default());
+    let (first, last) = (open(&mut pair), open(&mut pair));
+    back_up(&mut pair, first);
+    for size in [1, 2, 70_000, 3] {
+        let body = Body::Owned(pattern(size).into());
+        pair.dialer.connection.stream_send(last, body).unwrap();
+    }
+    pair.dialer
+        .connection
+        .stream_reset(last, FaultCode::Cancelled, "");
+    pair.exchange();
+    let mut events = pair.acceptor.take_events();
+    events.retain(|event| {
+        matches!(event, Event::StreamData { id, .. } | Event::StreamReset { id, .. } if *id == last)
+    });
+    assert!(matches!(events.pop(), Some(Event::StreamReset { .. })));
+    assert_eq!(events, [1, 2].map(|size| data(last, &pattern(size))));
+    assert_eq!(pair.dialer.connection.output_bytes(), 0);
+}
