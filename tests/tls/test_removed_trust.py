@@ -132,6 +132,19 @@ async def test_a_removed_peers_stream_ends_although_reloads_go_on(authority, cap
         await until(lambda: "(trust_removed)" in caplog.text)
 
 
+async def test_many_connections_are_retired_in_turn(authority):
+    count = 250
+    async with sides(authority) as (server, client):
+        for number in range(count):
+            await client.node.connect(server.node.address, pool=str(number))
+        await until(lambda: len(server.node.peers) == count)
+        began = trio.current_time()
+        await server.trust(create_authority("other"))
+        await trio.sleep(DELAY_SECONDS)
+        await until(lambda: server.closed().get("trust_removed") == count)
+        assert trio.current_time() - began >= DELAY_SECONDS + (count - 1) * 0.002
+
+
 async def test_changes_that_shut_nobody_out_end_no_connection(authority):
     other = create_authority("other")
 

@@ -255,6 +255,8 @@ class Rotating(NodeCore):
         They apply to incoming and outgoing connections from the next handshake on. An open
         connection ends with `CertificateRevoked` if the peer's certificate is now revoked, and is
         retired after 10 seconds if its pin or CA was removed from a file or bytes of ``trust``.
+        Several such connections are retired in turn, 500 a second.
+
         Functions in the `TLSConfig` are called again, in a worker thread. Changed files are
         reloaded automatically, without this call. If it is cancelled, it has no effect, but the
         node repeats it if it watches files.

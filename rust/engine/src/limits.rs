@@ -1,6 +1,8 @@
 //! The engine's limits. Each name ends in its unit.
 
-use ztransport_proto::limits::{FRAGMENT_BYTES_SENT, GRPC_TIMEOUT_MS_DEFAULT};
+use ztransport_proto::limits::{
+    FRAGMENT_BYTES_SENT, GRPC_TIMEOUT_MS_DEFAULT, OUTPUT_BACKLOG_BYTES,
+};
 
 /// Bytes read from one socket in one turn (loop iteration). More would starve the other
 /// connections.
@@ -35,6 +37,7 @@ pub const WRITE_PAUSE_NANOS: u64 = 1_000_000;
 /// Once a connection has this many bytes of pending output, they are written without waiting for
 /// the end of the loop iteration.
 pub const OUTPUT_BYTES_MID_TURN: usize = SEAL_AHEAD_BYTES_MAX;
+const _: () = assert!(OUTPUT_BYTES_MID_TURN < OUTPUT_BACKLOG_BYTES);
 /// The maximum number of bytes that are encrypted before the socket has accepted them. A control
 /// frame cannot overtake encrypted bytes, so this bounds its delay. The value is two fragments of a
 /// large message, so that a write does not end with a small third TCP segment.
@@ -46,6 +49,9 @@ pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
 /// The time from a reload that withdraws the trust in a peer until its connection is retired. A
 /// trust file that was half written is complete by then.
 pub const TRUST_REMOVAL_DELAY_MS: u64 = 10_000;
+/// The time between the retirements that one reload causes, so that the new handshakes leave most
+/// of a core to the calls.
+pub const TRUST_REMOVAL_INTERVAL_MS: u64 = 2;
 /// After the engine has not run for this long, it looks for connections whose end has arrived before
 /// it starts a call.
 pub const PAUSE_NANOS_MIN: u64 = 1_000_000;

@@ -17,7 +17,9 @@ use super::{ConnectionEvent, Connections, Ended, Filter, Verdict};
 use crate::close_reasons::{CLOSED_IN_ORDER, CONNECTION_AGE, TRUST_REMOVED};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
-use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN, TRUST_REMOVAL_DELAY_MS};
+use crate::limits::{
+    LINGER_BYTES_MAX, READ_BYTES_PER_TURN, TRUST_REMOVAL_DELAY_MS, TRUST_REMOVAL_INTERVAL_MS,
+};
 use crate::os::{Os, Socket};
 
 // The dialer reads these two texts of GOAWAY, so they are part of the protocol (W-44).
@@ -154,17 +156,32 @@ impl<O: Os> Connections<O> {
         self.close_slot(slot, Close::Refused(failure));
     }
 
-    /// Checks the peer's certificate against `material`, which may be newer than the handshake. If
-    /// it is revoked, closes the connection with a fault, and returns `true`. If it has lost its
-    /// trust, the connection is retired after a delay, unless a later call restores the trust.
-    pub(crate) fn recheck(&mut self, key: ConnectionKey, material: &Arc<Material>) -> bool {
-        let revocation = self.with(key, |conn, now| {
+    /// Checks the peers' certificates against `material`, which may be newer than their handshakes.
+    /// Closes the connections of revoked ones with a fault, and returns their number. Those that
+    /// have lost their trust are retired in turn after a delay, unless a later call restores it.
+    pub(crate) fn recheck(&mut self, keys: &[ConnectionKey], material: &Arc<Material>) -> usize {
+        let mut retire_at = self.reactor.now().after_millis(TRUST_REMOVAL_DELAY_MS);
+        keys.iter()
+            .filter(|key| self.recheck_one(**key, material, &mut retire_at))
+            .count()
+    }
+
+    fn recheck_one(
+        &mut self,
+        key: ConnectionKey,
+        material: &Arc<Material>,
+        retire_at: &mut Time,
+    ) -> bool {
+        let revocation = self.with(key, |conn, _| {
             let Filter::Tls(filter) = &mut conn.filter else {
                 return None;
             };
-            let end = now.after_millis(TRUST_REMOVAL_DELAY_MS);
-            let end = conn.distrust_at.unwrap_or(end);
-            conn.distrust_at = filter.is_distrusted_by(material).then_some(end);
+            if !filter.is_distrusted_by(material) {
+                conn.distrust_at = None;
+            } else if conn.distrust_at.is_none() {
+                conn.distrust_at = Some(*retire_at);
+                *retire_at = retire_at.after_millis(TRUST_REMOVAL_INTERVAL_MS);
+            }
             match filter.is_made_with(material) {
                 true => None,
                 false => filter.check_revocation(material).err(),

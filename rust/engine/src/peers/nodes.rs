@@ -314,10 +314,7 @@ impl<O: Os> Nodes<O> {
         let material = Arc::clone(entry.settings.tls.insert(material));
         entry.counters.tls_reloads += u64::from(!material.is_partial());
         connections.reactor.refresh_clock();
-        let open = connections.of_node(slot).into_iter();
-        Ok(open
-            .filter(|conn| connections.recheck(*conn, &material))
-            .count())
+        Ok(connections.recheck(&connections.of_node(slot), &material))
     }
 
     pub(crate) fn sockets(&self) -> impl Iterator<Item = &O::Socket> {

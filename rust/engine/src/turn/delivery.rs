@@ -73,7 +73,7 @@ impl<O: Os> Turn<O> {
             .get(connection)
             .and_then(|conn| nodes.get(conn.node));
         let material = node.and_then(|node| node.settings.tls.as_ref());
-        if material.is_some_and(|material| connections.recheck(connection, material)) {
+        if material.is_some_and(|material| connections.recheck(&[connection], material) > 0) {
             return;
         }
         let Some(conn) = connections.get(connection) else {
