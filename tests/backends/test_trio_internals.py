@@ -62,13 +62,11 @@ def rescheduled(monkeypatch):
 
 @pytest.fixture
 def logged(monkeypatch, caplog):
-    """Return a function that lists the fallbacks that were logged at INFO."""
+    """Return a function that lists the fallbacks that were logged, with their levels."""
     monkeypatch.setattr(trio_fallbacks, "_logged", set())
     caplog.set_level("INFO", "ztransport")
     return lambda: [
-        one.message
-        for one in caplog.records
-        if (one.module, one.levelname) == ("trio_fallbacks", "INFO")
+        f"{one.levelname} {one.message}" for one in caplog.records if one.module == "trio_fallbacks"
     ]
 
 
@@ -116,6 +114,7 @@ def test_a_process_logs_its_fallbacks_once(version, safe_mode, expected, logged,
     FACE.run(exercise)
     (line,) = logged()
     assert expected in line
+    assert line.startswith("INFO" if safe_mode == "1" else "WARNING")
 
 
 def test_the_remedy_names_the_newest_tested_trio_by_number(monkeypatch):

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def with_awaiters(
-    task: asyncio.Task[Any], *, only_blocked: bool = False
+    task: asyncio.Future[Any], *, only_blocked: bool = False
 ) -> Iterator[asyncio.Future[Any]]:
     """Yield ``task``, and then the tasks and futures that wait for it, the nearest first.
 

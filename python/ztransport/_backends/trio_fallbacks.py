@@ -31,11 +31,20 @@ def explain() -> tuple[str, str]:
 
 
 def log_once(uses: list[str]) -> None:
-    """Log in one line those fallbacks that this process has not logged yet."""
+    """Log in one line those fallbacks that this process has not logged yet.
+
+    That is a warning, unless the program has chosen safe mode.
+    """
     cause, remedy = explain()
     if new := [use for use in uses if (cause, use) not in _logged]:
         _logged.update((cause, use) for use in new)
         text = "falling back to Trio's slower public API for %s, because %s: %s"
         # Filters and handlers are application code, whose errors must not stop the engine.
         with suppress(Exception):
-            _logger.info(text, ", ".join(new), cause, remedy)
+            _logger.log(
+                logging.INFO if is_safe_mode() else logging.WARNING,
+                text,
+                ", ".join(new),
+                cause,
+                remedy,
+            )
