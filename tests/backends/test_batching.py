@@ -15,6 +15,7 @@ import pytest
 
 import ztransport as zt
 from tests.support.backends import HANG_SECONDS, AsyncioBackend, UvloopBackend, open_node, pair
+from tests.support.waiting import until
 from ztransport._backends import batching
 from ztransport._backends.safe_mode import VARIABLE
 
@@ -86,6 +87,38 @@ async def test_lone_callers_get_real_futures_until_a_burst_comes(backend):
             await peer.request("echo", b"")
         assert await callbacks_behind_the_third(peer) >= 47
         assert await callbacks_behind_the_third(peer) < 20
+
+
+@both_loops
+@pytest.mark.skipif(not batching.IS_TESTED, reason="this Python keeps real futures")
+async def test_readers_of_streams_share_a_callback_and_a_cancelled_one_loses_nothing(backend):
+    loop, served, resumed = asyncio.get_running_loop(), [], []
+    loop.set_debug(False)
+    ready = batching.ready_queue(loop)
+
+    async def serve(stream):
+        served.append(stream)
+        await stream.wait_draining()
+
+    async def read(stream):
+        payload = await anext(stream)
+        resumed.append(len(ready))
+        readers[30].cancel()  # It has been woken, and waits in the batch.
+        return payload
+
+    async with pair(backend) as (server, peer):
+        server.handle_stream("feed", serve)
+        streams = [await peer.open_stream("feed", bytes([number])) for number in range(50)]
+        readers = [asyncio.create_task(read(stream)) for stream in streams]
+        await until(lambda: len(served) == 50)
+        for stream in served:
+            await stream.send(stream.payload)
+        await asyncio.wait(readers)
+        assert resumed[10] < 20
+        assert readers.pop(30).cancelled()
+        payloads = [reader.result() for reader in readers]
+        payloads.insert(30, await anext(streams[30]))
+        assert payloads == [bytes([number]) for number in range(50)]
 
 
 class Burst:

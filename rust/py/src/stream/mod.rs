@@ -31,6 +31,7 @@ use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::peer::ticket::Ticket;
 use crate::routing::node::NodeEntry;
+use crate::runtime::backend::Backend;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::notifier::Notifier;
@@ -614,7 +615,8 @@ impl StreamCore {
             .map(|sink| PyWeakrefReference::new(sink))
             .transpose()?
             .map(Bound::unbind);
-        self.park(py, |state, token| {
+        // One turn often wakes the readers of many streams, which light futures resume in a batch.
+        self.park(py, Backend::light_sleeper, |state, token| {
             (state.reader, state.sink) = (Some(token), sink);
             if let Some(target) = &mut state.target {
                 target.reader.get_or_insert(token);
@@ -663,7 +665,7 @@ impl StreamCore {
         match failure {
             Some(error) => Err(self.raised(py, &error)),
             None => self
-                .park(py, |state, token| {
+                .park(py, Backend::sleeper, |state, token| {
                     state.acknowledgements.insert((count, token));
                 })
                 .map(Some),
@@ -686,7 +688,9 @@ impl StreamCore {
             };
             state.acknowledgements.insert((count, token));
         };
-        is_pending.then(|| self.park(py, enlist)).transpose()
+        is_pending
+            .then(|| self.park(py, Backend::sleeper, enlist))
+            .transpose()
     }
 
     /// Closes the stream normally. If this side is finished, the stream stays open until the peer
