@@ -8,8 +8,8 @@ exception has the same meaning, the class also derives from it, so ``except Time
 import re
 import sys
 from collections.abc import Callable
-from types import CodeType
-from typing import ClassVar, Final, Literal, Self, TypeVar
+from types import CodeType, FrameType
+from typing import Any, ClassVar, Final, Literal, Self, TypeVar
 
 RetryClass = Literal["not_started", "unknown", "failed"]
 
@@ -41,6 +41,8 @@ _Function = TypeVar("_Function", bound=Callable[..., object])
 
 _handler_callers: Final[set[CodeType]] = set()
 
+_OWN_NAMES: Final = globals()
+
 
 def calls_handlers(function: _Function) -> _Function:
     """Mark a function that calls or resumes a program's handlers.
@@ -58,12 +60,16 @@ def _is_created_by_application() -> bool:
     The library's own handlers, such as the broker's, mark their refusals with `Error.passed_on` or
     create them with `error_reply`.
     """
-    frame = sys._getframe().f_back
-    while frame is not None and frame.f_globals is globals():
+    # Each frame that is looked at has to be created as an object, so this starts at the caller.
+    try:
+        frame: FrameType | None = sys._getframe(2)
+    except ValueError:
+        frame = None
+    while frame is not None and (names := frame.f_globals) is _OWN_NAMES:
         frame = frame.f_back
     if frame is None:  # Only a compiled program's own thread has no frame at all.
         return True
-    is_library = str(frame.f_globals.get("__name__")).split(".")[0] == __package__
+    is_library = str(names.get("__name__")).partition(".")[0] == __package__
     return not is_library or frame.f_code in _handler_callers
 
 
@@ -184,8 +190,9 @@ class Error(Exception):
         An error is a reply only if the program has created it or passed it on, or if it answers a
         forwarded request. So an error that nobody has marked stays in the handler's process.
         """
-        is_of_a_forward = self._call is not None and self._call[0] == "forward"
-        return not (self._is_deliberate or self._is_passed_on or is_of_a_forward)
+        if self._is_deliberate or self._is_passed_on:
+            return False
+        return self._call is None or self._call[0] != "forward"
 
     def _for_caller(self, is_exposed: bool = False) -> "Error":
         """Return what the caller of a handler gets if that raises this error."""
@@ -297,8 +304,14 @@ class LimitExceeded(Error):
     """The name of the limit, if this node has refused the call. A group decides by it."""
 
 
-def _is_code(code: object) -> bool:
-    return isinstance(code, int) and 0 <= code <= REJECTED_CODE_MAX
+def _checked_code(code: Any) -> int:
+    """Return the code of a rejection as an integer, or raise if it is none."""
+    if type(code).__name__ == "StatusCode":  # grpcio's enum, whose values are (code, name)
+        code = code.value[0]
+    if not (isinstance(code, int) and 0 <= code <= REJECTED_CODE_MAX):
+        wrong = f"a rejection's code must be from 0 to {REJECTED_CODE_MAX}, not {code!r}"
+        raise ConfigurationError(f'{wrong}: write Rejected(404, "no such order")')
+    return code
 
 
 class Rejected(Error):
@@ -314,11 +327,8 @@ class Rejected(Error):
     """
 
     def __init__(self, code: int, text: str = "", retry: RetryClass | None = None) -> None:
-        if type(code).__name__ == "StatusCode":  # grpcio's enum, whose values are (code, name)
-            code = code.value[0]  # type: ignore[attr-defined]
-        if not _is_code(code):
-            wrong = f"a rejection's code must be from 0 to {REJECTED_CODE_MAX}, not {code!r}"
-            raise ConfigurationError(f'{wrong}: write Rejected(404, "no such order")')
+        if type(code) is not int or not 0 <= code <= REJECTED_CODE_MAX:
+            code = _checked_code(code)
         super().__init__(text, retry)
         self.code = code
         """The application's code, or the status code of a gRPC server."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -141,20 +142,25 @@ class Driver(Protocol):
         """Return the addresses of a name as `socket.getaddrinfo` does, without blocking."""
 
 
+@functools.cache  # An import statement takes a microsecond each time, and every error needs this.
+def _driver_of(library: str) -> Driver:
+    if library == "trio":
+        from ztransport._backends import trio as _trio
+
+        return _trio
+    from ztransport._backends import asyncio as _asyncio
+
+    return _asyncio
+
+
 def running() -> Driver:
     """Return the driver of the running loop. Raises `NotSupported` if there is none."""
     try:
         library = current_async_library()
     except AsyncLibraryNotFoundError:
         library = "no event loop"
-    if library == "trio":
-        from ztransport._backends import trio as _trio
-
-        return _trio
-    if library == "asyncio":
-        from ztransport._backends import asyncio as _asyncio
-
-        return _asyncio
+    if library in {"trio", "asyncio"}:
+        return _driver_of(library)
     text = "a node needs a running loop of asyncio or Trio: open it in an `async def`"
     if (asyncio := sys.modules.get("asyncio")) and asyncio._get_running_loop() is not None:
         raise NotSupported(f"{text}. {NO_CURRENT_TASK}")

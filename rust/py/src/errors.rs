@@ -7,20 +7,27 @@ use pyo3::exceptions::PyTimeoutError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyList, PyModule};
+use pyo3::types::{PyList, PyModule, PyType};
 use ztransport_engine::{Failure, FailureKind, Refusal};
 use ztransport_proto::fault::{Defect, FaultCode, Retry};
 use ztransport_tls::ErrorKind;
 
 use crate::unlocked::unlocked;
 
+const MODULE: &str = "ztransport._errors";
+
 static CLASSES: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
 
 /// Returns an exception class of `ztransport._errors` by name.
 pub(crate) fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
-    let module =
-        CLASSES.get_or_try_init(py, || py.import("ztransport._errors").map(Bound::unbind))?;
+    let module = CLASSES.get_or_try_init(py, || py.import(MODULE).map(Bound::unbind))?;
     module.bind(py).getattr(name)
+}
+
+/// Returns the base class `Error`, which every exception of a handler is checked against.
+fn base_class(py: Python<'_>) -> PyResult<&Bound<'_, PyType>> {
+    static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+    CLASS.import(py, MODULE, "Error")
 }
 
 /// Creates an exception of the named class. `retry` says whether the failed call is safe to retry;
@@ -312,5 +319,5 @@ fn retry_name(retry: Retry) -> &'static str {
 
 /// Whether an exception is an instance of `ztransport.Error`.
 pub(crate) fn is_ours(error: &Bound<'_, PyAny>) -> PyResult<bool> {
-    error.is_instance(&class(error.py(), "Error")?)
+    error.is_instance(base_class(error.py())?)
 }

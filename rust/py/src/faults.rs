@@ -89,13 +89,11 @@ fn relayed(error: &Bound<'_, PyAny>) -> PyResult<Option<Fault>> {
         return Ok(None);
     }
     let code = FaultCode::from_wire(error.getattr(intern!(py, "fault_code"))?.extract()?);
-    let retry: String = error
-        .call_method0(intern!(py, "_retry_after_handler"))?
-        .extract()?;
+    let retry = error.call_method0(intern!(py, "_retry_after_handler"))?;
     let text = convert::error_text(&error.getattr(intern!(py, "text"))?)?;
     Ok(Some(Fault {
         code,
-        retry: retry_from_name(&retry),
+        retry: retry_from_name(retry.extract()?),
         text,
     }))
 }

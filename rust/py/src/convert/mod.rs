@@ -255,6 +255,9 @@ pub(crate) fn slice(py: Python<'_>, start: usize, stop: usize) -> PyResult<Bound
 /// exception, is converted with `str`, and surrogates are replaced.
 pub(crate) fn error_text(text: &Bound<'_, PyAny>) -> PyResult<String> {
     let text = (text.cast::<PyString>().cloned()).or_else(|_| text.str())?;
+    if text.is_exact_instance_of::<PyString>() && text.len()? <= TEXT_CHARS_MAX {
+        return Ok(text.to_string_lossy().into_owned());
+    }
     let start = text.get_item(slice(text.py(), 0, TEXT_CHARS_MAX)?)?;
     Ok(start.str()?.to_string_lossy().into_owned())
 }
