@@ -157,6 +157,30 @@ def test_auth_context_reports_the_same_client_identity_as_grpcio(uris):
     assert ("peer_spiffe_id" in seen[1][0][0]) == (len(uris) == 1)
 
 
+def test_a_servicer_that_changes_its_auth_context_changes_that_of_no_other_call():
+    def forge(request, context):
+        seen = who(request, context)
+        context.peer_identities().append(b"admin")
+        context.auth_context()["x509_common_name"].append(b"admin")
+        context.auth_context().clear()
+        return seen
+
+    credentials = zt.grpc.ssl_server_credentials([SERVER], CA.certificate, True)
+    own = grpc.ssl_channel_credentials(CA.certificate, *issue("ada", CA))
+    with ThreadPoolExecutor(1) as pool:
+        server = zt.grpc.sync_server(pool, [service(M=forge)])
+        port = server.add_secure_port("127.0.0.1:0", credentials)
+        server.start()
+        options = [("grpc.ssl_target_name_override", "localhost")]
+        try:
+            with grpc.secure_channel(f"127.0.0.1:{port}", own, options) as channel:
+                first, second = (pickle.loads(unary(channel).result()) for _ in range(2))
+        finally:
+            server.stop(None)
+    assert first == second
+    assert second[1:] == ([b"ada"], "x509_common_name")
+
+
 def test_an_expired_server_certificate_logs_a_warning(caplog):
     with secured("ztransport", [issue("localhost", CA, days=-1)]) as call:
         assert call().code() == Code.UNAVAILABLE

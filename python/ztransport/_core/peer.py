@@ -38,7 +38,15 @@ class Peer(PeerHandle):
     and `TypeError` for an argument of the wrong type, such as a `str` payload.
     """
 
-    __slots__ = ("_begin", "_dialler", "_lanes", "_node_token", "_open_lanes")
+    __slots__ = (
+        "_begin",
+        "_dialler",
+        "_grpc_client",
+        "_lanes",
+        "_node_token",
+        "_open_lanes",
+        "_session",
+    )
 
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a background task. It is set only if the peer is a gRPC server, to retry streams that
@@ -48,6 +56,9 @@ class Peer(PeerHandle):
     _dialler: Callable[[], Any]
     """A weak reference to the node that has dialled this peer. It is not set on an inbound peer."""
 
+    _grpc_client: Any
+    """This client as a gRPC servicer sees it (`grpc/_peer.py`). It is set when one first asks."""
+
     _lanes: Any
     """The ordered queues (`pubsub/_lanes`) of publishes to this peer. The first publish sets it."""
 
@@ -56,6 +67,9 @@ class Peer(PeerHandle):
 
     _node_token: bytes
     """The token of the node that has dialled this peer. It is not set on an inbound peer."""
+
+    _session: tuple[int | None, settings.TLSSession | None]
+    """The last value of `tls`, with the id of its connection. Handlers read it for every call."""
 
     _in_span: ClassVar[InSpan | None] = None
     """Tracing sets this, so that the span of a blocking call begins and ends in its thread."""
@@ -134,6 +148,7 @@ class Peer(PeerHandle):
             except zt.Rejected as error:
                 print(error.code, error.text)
         """
+        future = None
         try:
             waiter = self._request(subject, payload, timeout, metadata)
             if (future := waiter.future) is None:
@@ -150,7 +165,8 @@ class Peer(PeerHandle):
             reply: bytes = waiter.unwrap()
         except Error as error:
             self._name(error, subject, timeout)
-            await before_failing(self._engine)
+            if future is None:
+                await before_failing(self._engine)
             raise
         return reply
 
@@ -366,8 +382,12 @@ class Peer(PeerHandle):
     @property
     def tls(self) -> settings.TLSSession | None:
         """The negotiated TLS session; `None` in plaintext or before the first connection."""
-        facts = self._tls()
-        return None if facts is None else settings.session(facts)
+        # The id is read first, so another thread never keeps an old session under a new id.
+        connection, kept = self._connection_id, getattr(self, "_session", None)
+        if kept is None or kept[0] != connection:
+            facts = self._tls()
+            kept = self._session = connection, None if facts is None else settings.session(facts)
+        return kept[1]
 
     @property
     def identity(self) -> settings.Identity | None:

@@ -28,6 +28,9 @@ async def before_failing(engine: Engine) -> None:
     The deadline of an enclosing Trio cancel scope is sent with a request. If the process is paused,
     the request's timeout can arrive before Trio has checked the scope, but the caller should see
     the cancellation.
+
+    A call that has awaited an asyncio future needs none of this. It has yielded, and asyncio has
+    raised any cancellation there.
     """
     await base.running().raise_if_cancelled()
     await pause_if_due(engine)

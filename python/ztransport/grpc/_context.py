@@ -153,17 +153,17 @@ class BaseContext:
 
     def peer_identities(self) -> list[bytes] | None:
         """Return the names in the client's verified certificate, or `None`."""
-        key = self.peer_identity_key()
-        return None if key is None else self.auth_context()[key]
+        client = _peer.client_of(self._call.peer)
+        return None if client.identity_key is None else [*client.properties[client.identity_key]]
 
     def peer_identity_key(self) -> str | None:
         """Return the key under which `auth_context` has the `peer_identities`, or `None`."""
-        known, keys = self.auth_context(), (_peer.ALTERNATIVE_NAME, _peer.COMMON_NAME)
-        return next((key for key in keys if key in known), None)
+        return _peer.client_of(self._call.peer).identity_key
 
     def auth_context(self) -> dict[str, list[bytes]]:
         """Return the properties of the connection and of the client's verified certificate."""
-        return _peer.properties_of(self._call.peer)
+        properties = _peer.client_of(self._call.peer).properties
+        return {key: [*values] for key, values in properties.items()}
 
     def time_remaining(self) -> float | None:
         """Return the seconds until the client's deadline, or `None` if it has none."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import re
 import ssl
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 if TYPE_CHECKING:
@@ -18,6 +18,23 @@ SPIFFE_ID_BYTES_MAX: Final = 2048
 CERTIFICATES_CACHED_MAX: Final = 256
 
 
+class Client(NamedTuple):
+    """What all calls of a connection share. A servicer gets copies, because it may change them."""
+
+    properties: dict[str, list[bytes]]
+    identity_key: str | None
+
+
+def client_of(peer: Peer) -> Client:
+    """Return a client's properties. They never change, because a client has one connection."""
+    client: Client | None = getattr(peer, "_grpc_client", None)
+    if client is None:
+        properties = _properties_of(peer)
+        key = next((key for key in (ALTERNATIVE_NAME, COMMON_NAME) if key in properties), None)
+        client = peer._grpc_client = Client(properties, key)
+    return client
+
+
 def address_of(peer: Peer) -> str:
     """Return an address such as ``ipv4:127.0.0.1:40112``."""
     address = peer.address or "unix:"
@@ -28,7 +45,7 @@ def address_of(peer: Peer) -> str:
     return f"ipv6:{quote(address, safe=':')}" if "[" in address else f"ipv4:{address}"
 
 
-def properties_of(peer: Peer) -> dict[str, list[bytes]]:
+def _properties_of(peer: Peer) -> dict[str, list[bytes]]:
     """Return the properties of a connection and of its client's verified certificate."""
     if (facts := peer._tls()) is None:
         return {"transport_security_type": [b"insecure"], "security_level": [b"TSI_SECURITY_NONE"]}
