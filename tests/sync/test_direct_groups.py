@@ -1,7 +1,9 @@
 """Calls that can end at once do not switch threads, and leave all else to the loop."""
 
+import gc
 import itertools
 import queue
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -57,6 +59,7 @@ CALLS = {
     "wait_room": lambda at: at.peer.wait_room("echo") is None,
     "connect": share,
     "peers": lambda at: at.peer in at.client.peers,
+    "group_peers": lambda at: sorted(at.group.peers) == sorted(at.names),
     "peer_count": lambda at: at.client.peer_count == 3,
     "advertised_address": lambda at: at.peer.advertised_address == at.names[0],
 }
@@ -157,6 +160,41 @@ def test_an_interrupted_request_is_cancelled(site):
         )
     assert total(site.group, "calls") >= 1
     assert (total(site.group, "calls_in_flight"), total(site.group, "timeouts")) == (0, 0)
+
+
+def reject(_):
+    raise zt.Rejected(404, "no such order")
+
+
+def test_a_rejection_ends_a_groups_request_in_its_thread_and_keeps_no_payload(site, switches):
+    for server in site.servers:
+        server.handle("get", reject)
+    payload = bytes(100)
+    references = sys.getrefcount(payload)
+    switches.clear()
+    gc.disable()
+    try:
+        with pytest.raises(zt.Rejected, match="404: no such order.*'get' to .*timeout=9") as raised:
+            site.group.request("get", payload, timeout=9)
+        assert raised.value.peer.split()[0] in site.names
+        del raised
+        assert sys.getrefcount(payload) == references
+    finally:
+        gc.enable()
+    assert switches == []
+    assert [total(site.group, name) for name in ("calls", "errors", "calls_in_flight")] == [1, 0, 0]
+
+
+def test_a_rejection_ends_a_peers_run_of_failures(site):
+    for server in site.servers:
+        server.handle("get", reject)
+        server.handle("fail", lambda _: 1 / 0)
+    for _ in range(10):
+        with pytest.raises(zt.HandlerFailure):
+            site.group.request("fail", b"", key="k")
+        with pytest.raises(zt.Rejected):
+            site.group.request("get", b"", key="k")
+    assert total(site.group, "ejections") == 0
 
 
 def test_a_failed_attempt_is_retried_at_another_peer_and_not_repeated(site):

@@ -27,6 +27,7 @@ from ztransport._group.chosen import chosen_peer
 from ztransport._group.hedging import Hedger, Superseded
 from ztransport._group.pool import STOP_SECONDS, Pool
 from ztransport._group.rerouting import Rerouter
+from ztransport._group.retries import is_final_rejection
 from ztransport._group.sending import send_to_one, send_to_rest
 from ztransport._group.sources import first_dials, source_of
 from ztransport._group.statistics import GroupPeerStatistics
@@ -104,7 +105,8 @@ class Group:
 
         A peer ends with its connection: look it up for each call.
         """
-        peers = {each.name: each.peer for each in self._pool.replicas.values() if each.is_connected}
+        replicas = tuple(self._pool.replicas.values())  # Threads of the blocking API read this too.
+        peers = {each.name: each.peer for each in replicas if each.is_connected}
         return {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
 
     async def peers_changed(self) -> None:
@@ -203,7 +205,7 @@ class Group:
 
             order = await group.request("orders.get", b"7", key="customer-12", idempotent=True)
         """
-        pool, hedger, call = self._pool, self._hedger, None
+        pool, hedger, call, future = self._pool, self._hedger, None, None
         payload = payload if type(payload) is bytes else frozen(pool, payload)
         key = key if key is None or type(key) is bytes else key_bytes(key)
         if pool.is_closing:
@@ -229,9 +231,14 @@ class Group:
                         seconds = self._engine.seconds_left(timeout)
                         attempt = now, seconds, replica, peer, subject, key, payload, metadata
                         hedger.watch(waiter, attempt)
-                    await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
+                    await ((future := waiter.future) or waiter)  # asyncio's futures are fastest.
                     reply: bytes = waiter.unwrap()
                 except Error as error:
+                    if call is None and peer is not None and is_final_rejection(error):
+                        # This is an ordinary answer, and a `Call` would double its cost.
+                        peer._name(error, subject, timeout)
+                        verdicts.replied(pool, replica, subject, error)
+                        raise
                     call = call or Call(pool, subject, key, now, timeout, idempotent)
                     call.has_run |= hedger.has_backup(waiter)
                     call.report(replica, peer, error)
@@ -257,12 +264,22 @@ class Group:
                         hedger.forget(waiter)
                 replica = None
         except Error:
-            await before_failing(pool.node.engine)
+            if future is None:
+                await before_failing(pool.node.engine)
             raise
         finally:
             pool.counts.end()
             if self._pool.is_closing:
                 pool.changed.notify()
+
+    def _accept_rejection(self, tally: Tally, error: Error) -> bool:
+        """Return whether a thread can raise an error without the loop. If so, name its call."""
+        (replica, peer), subject = tally.slot(0), tally.subject
+        if not is_final_rejection(error) or verdicts.needs_verdict(self._pool, replica, subject):
+            return False
+        assert peer is not None
+        peer._name(error, subject, tally.timeout)
+        return True
 
     async def _finish_request(self, tally: Tally, key: bytes | None, *, idempotent: bool) -> bytes:
         """Continue a blocking request in the loop, to retry it or to send a duplicate."""
@@ -540,7 +557,7 @@ def _hashed(key: object) -> bytes | None:
 def key_bytes(key: object) -> bytes:
     if isinstance(key, str):
         return key.encode(errors="surrogatepass")
-    if isinstance(key, bytes | bytearray | memoryview):
+    if isinstance(key, (bytes, bytearray, memoryview)):
         return bytes(key)
     raise TypeError(f"key must be bytes or a str, not {type(key).__name__}: write key=str(value)")
 

@@ -20,6 +20,7 @@ from ztransport._errors import (
     Error,
     NoHandler,
     ProtocolError,
+    Rejected,
     ShuttingDown,
     UsedAfterFork,
     WrongThread,
@@ -45,6 +46,11 @@ UNANSWERED: Final = (ConnectionError, DeadlineExceeded, ProtocolError, ShuttingD
 """Errors that leave a call without a reply: timeouts, and the causes of a lost connection."""
 
 Cost = Literal["never", "free", "budget"]
+
+
+def is_final_rejection(error: Error) -> bool:
+    """Whether an error is the application's answer. It ends a call, and shows that a peer works."""
+    return isinstance(error, Rejected) and not error.retry_safe
 
 
 def retry_cost(error: Error, *, idempotent: bool, is_connected: bool, has_run: bool) -> Cost:

@@ -27,12 +27,12 @@ from ztransport._errors import (
     Error,
     HandlerFailure,
     Overloaded,
-    Rejected,
     ShuttingDown,
 )
 from ztransport._group import health
 from ztransport._group.balancer import FAILURES_MAX, REMEMBERED_MAX, Balancer, trim
 from ztransport._group.replica import Replica, described
+from ztransport._group.retries import is_final_rejection
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -144,10 +144,12 @@ def needs_verdict(pool: ReplicaSet, replica: Replica, subject: str) -> bool:
     return pool.is_grpc or replica.failures > 0 or is_suspected
 
 
-def replied(pool: ReplicaSet, replica: Replica, subject: str) -> None:
-    """Record the reply to a request that has no caller at an edge."""
+def replied(
+    pool: ReplicaSet, replica: Replica, subject: str, rejection: Error | None = None
+) -> None:
+    """Record the reply to a request that has no caller at an edge, or its final rejection."""
     if needs_verdict(pool, replica, subject):
-        report(pool, replica, None, subject)
+        report(pool, replica, rejection, subject)
 
 
 def answered(pool: ReplicaSet, replica: Replica) -> None:
@@ -204,8 +206,7 @@ def _lower_suspicion(replica: Replica, subject: str, caller: object) -> None:
 
 
 def _count_error(pool: ReplicaSet, replica: Replica, error: Error) -> None:
-    if isinstance(error, Rejected) and not error.retry_safe:
-        # A rejection comes from the application, so the peer works.
+    if is_final_rejection(error):
         pool.balancer.succeeded(replica)
         return
     replica.errors += 1

@@ -64,8 +64,9 @@ class Group(Closable[awaited.Group]):
         A peer ends with its connection: look it up for each call.
         """
         group = self._inner
-        self._seen.changes, peers = self._loop.call(lambda: (group._pool.peer_changes, group.peers))
-        return {name: Peer(peer, self._loop) for name, peer in peers.items()}
+        # The counter is read first, so that a change between the two reads is never missed.
+        self._seen.changes = self._loop.read(group._engine, group._pool, "peer_changes")
+        return {name: Peer(peer, self._loop) for name, peer in group.peers.items()}
 
     def peers_changed(self) -> None:
         """Wait until `peers` has changed since this thread last read it.
@@ -179,26 +180,38 @@ class Group(Closable[awaited.Group]):
             inner._engine.wait_within(
                 seconds, tally.request, None if key is None else key_hash(key)
             )
-            if (reply := tally.reply()) is not None:
+            if isinstance(reply := tally.reply(), bytes):
                 return reply
-            with OwnTimeout(timeout) as remaining:
-                if tally.size:
-                    return self._loop.run(inner._finish_request, tally, key, idempotent=idempotent)
-                return self._loop.run(
-                    untraced(inner.request),
-                    subject,
-                    payload,
-                    key=key,
-                    idempotent=idempotent,
-                    timeout=remaining,
-                    metadata=metadata,
-                )
+            if reply is None or not inner._accept_rejection(tally, reply):
+                reply = None  # The loop may raise it, and its traceback would refer to this frame.
+                return self._finish_in_loop(tally, key, idempotent, timeout)
         except BaseException:
             if tally.size:
                 self._loop.soon_if_running(inner._abandon_request, tally)
             raise
         finally:
             tally.release()
+        try:
+            raise reply
+        finally:
+            del reply, tally  # Both would form a cycle with the traceback, and keep the payload.
+
+    def _finish_in_loop(
+        self, tally: Tally, key: bytes | None, idempotent: bool, timeout: float | None
+    ) -> bytes:
+        inner = self._inner
+        with OwnTimeout(timeout) as remaining:
+            if tally.size:
+                return self._loop.run(inner._finish_request, tally, key, idempotent=idempotent)
+            return self._loop.run(
+                untraced(inner.request),
+                tally.subject,
+                tally.payload,
+                key=key,
+                idempotent=idempotent,
+                timeout=remaining,
+                metadata=tally.metadata,
+            )
 
     def request_all(
         self,

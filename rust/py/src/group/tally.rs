@@ -177,10 +177,10 @@ impl Tally {
         self.slots.lock().is_decided(self.quorum)
     }
 
-    /// Return the reply to `request`, or `None` if there is none.
+    /// Return the reply to `request`, which may be an error; `None` while there is none.
     fn reply(&self, py: Python<'_>) -> Option<Py<PyAny>> {
         self.slots.with(|slots| match &slots.slots.first()?.state {
-            State::Ended(reply) => Some(reply.clone_ref(py)),
+            State::Ended(reply) | State::Failed(reply) => Some(reply.clone_ref(py)),
             _ => None,
         })
     }
