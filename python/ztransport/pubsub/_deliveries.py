@@ -45,9 +45,9 @@ class Outstanding:
         """The last batch; empty after a single message. Without ``hold``, the call of
         `acknowledge` that has exactly these arguments covers all receipts, and needs no lookup.
         """
-        self._by_position: dict[bytes, Receipt] = {}
-        """Finds the copies that return from another process. It is kept only from the first copy
-        on, because the position of many partitions is slow to hash.
+        self._by_position: dict[tuple[int, int], Receipt] = {}
+        """Finds the copies that return from another process, by `_key`. It is kept only from the
+        first copy on, because the position of many partitions is slow to hash.
         """
         self._expects_copies = self._is_indexed = False
 
@@ -70,7 +70,7 @@ class Outstanding:
             self.receipts.pop(id(receipt[0]), None)
         if self._expects_copies:
             for receipt in receipts:
-                self._by_position.pop(receipt[0].position, None)
+                self._by_position.pop(_key(receipt[0]), None)
 
     def clear(self) -> None:
         """Stop tracking all messages, which are acknowledged."""
@@ -112,12 +112,12 @@ class Outstanding:
             self._expects_copies = True
             self._index(list(self.receipts.values()))
             self._is_indexed = True
-        receipt = self._by_position.get(delivery.position)
+        receipt = self._by_position.get(_key(delivery))
         return receipt if receipt is not None and receipt[0] == delivery else None
 
     def _index(self, receipts: Iterable[Receipt]) -> None:
         for receipt in receipts:
-            self._by_position[receipt[0].position] = receipt
+            self._by_position[_key(receipt[0])] = receipt
 
     def refusal(self) -> zt.ConfigurationError:
         """Return the error for a read while the previous message or batch is unacknowledged."""
@@ -142,6 +142,11 @@ class Outstanding:
                 topic,
                 "*batch" if self.batch else "delivery" * self.hold,
             )
+
+
+def _key(delivery: Delivery) -> tuple[int, int]:
+    """Identify a delivery and its copies, without keeping a long position in memory."""
+    return delivery.offset, hash(delivery.position)
 
 
 def check_count(count_max: object) -> None:

@@ -7,6 +7,8 @@ passed ``partition="all"`` or a position with one. A position without the mark m
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import ztransport as zt
@@ -25,6 +27,14 @@ matches no broker's epoch, so the partition is read from its oldest message. A g
 unless that is the partition's first message, in a store that the subscriber knew before.
 """
 
+COPIED_PARTITIONS_MAX: Final = 64
+"""With up to this many partitions, each delivery has a copy of the position."""
+
+_PIECE_PARTITIONS: Final = 32
+_PIECE_BYTES: Final = _PIECE_PARTITIONS * POSITION.size
+
+_join: Final = b"".join
+
 
 def is_plain(position: bytes) -> bool:
     """Whether a position is empty or of a single partition, and so does not begin with `MARK`."""
@@ -39,11 +49,42 @@ def split(position: bytes) -> list[bytes]:
     return [b"" if part == UNKNOWN else part for part in parts]
 
 
-def store(position: bytearray, number: int, cursor: Cursor) -> None:
-    """Write a partition's part of a whole topic's position, if that part is known."""
-    if cursor.epoch:
-        start = len(MARK) + number * POSITION.size
-        POSITION.pack_into(position, start, cursor.next_offset, cursor.epoch)
+class TopicPosition:
+    """The position of a whole topic, as it advances."""
+
+    def __init__(self) -> None:
+        self.data = bytearray(MARK)
+        self.is_long = False
+        """Whether deliveries `share` the position, because a copy for each would be too large."""
+        self._pieces: list[bytes] = []
+        """Immutable slices of `data`, or none if they must be cut again."""
+
+    def append(self, part: bytes) -> None:
+        """Add the position of a further partition."""
+        self.data += part or UNKNOWN
+        self.is_long = len(self.data) > len(MARK) + COPIED_PARTITIONS_MAX * POSITION.size
+        self._pieces.clear()
+
+    def store(self, number: int, cursor: Cursor) -> None:
+        """Write a partition's part, if that is known."""
+        if cursor.epoch:
+            start = len(MARK) + number * POSITION.size
+            POSITION.pack_into(self.data, start, cursor.next_offset, cursor.epoch)
+            self._pieces.clear()
+
+    def share(self, number: int) -> Callable[[], bytes]:
+        """Return a function that returns `data` as it is now, after a change of part ``number``.
+
+        It has one new piece, and shares the others with the results of earlier calls.
+        """
+        data, pieces = self.data, self._pieces
+        if pieces:
+            start = len(MARK) + (index := number // _PIECE_PARTITIONS) * _PIECE_BYTES
+            pieces[1 + index] = bytes(data[start : start + _PIECE_BYTES])
+        else:
+            starts = range(len(MARK), len(data), _PIECE_BYTES)
+            pieces += [MARK, *(bytes(data[start : start + _PIECE_BYTES]) for start in starts)]
+        return partial(_join, tuple(pieces))
 
 
 async def prepare(source: Source, partition: object, position: object) -> bytes:
