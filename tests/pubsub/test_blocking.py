@@ -161,6 +161,7 @@ def test_a_read_that_is_interrupted_anywhere_consumes_nothing(peer, is_batch):
                 batch = interrupted(read, lambda _, due=step, places=places: next(places) == due)
                 got += [int(job.payload) for job in batch]
                 jobs.acknowledge(*batch)
+            assert not jobs._turn._is_owned()  # Any other thread would wait forever.
             if len(got) >= 120:
                 break
     assert sorted(got) == [*range(120)]

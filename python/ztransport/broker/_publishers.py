@@ -34,6 +34,7 @@ class Publishers:
             raise stopping()
         metadata, payload = message.metadata, message.payload
         name = metadata.get("topic", b"")
+        # `check` has these conditions too, but its call would cost a direct publish about 6 %.
         if self._partitions_check.refused or wire.GATEWAY_KEY in metadata:
             self._partitions_check.check(message.peer, metadata)
         if self._misrouting.readers and message.peer not in self._layouts.unanimous:

@@ -49,7 +49,7 @@ class Subscriber:
             self._last = delivery
         elif self._hold:
             self._outstanding.add_single(merge.receipt(delivery))
-        else:
+        else:  # `Merge.acknowledge` would make a view's message a third slower.
             self._last = delivery
             self.acknowledge()
         return delivery
