@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Final
 
@@ -10,7 +10,7 @@ import ztransport as zt
 from ztransport._backends.trio_waiting import WaitedThread
 from ztransport._broker import refusals
 from ztransport._ztransport import Notifier
-from ztransport.topics._log import Commit, Log
+from ztransport.topics._messages import Commit, Messages
 from ztransport.topics._rules import Rules
 from ztransport.topics._store import Batch, DiskFull, State, StorageError, Store
 
@@ -22,19 +22,21 @@ _BURST_GAP_SECONDS: Final = 25e-6  # Messages that follow this closely have arri
 class Commits:
     """All that arrives in one iteration of the loop shares a transaction."""
 
-    def __init__(self, store: Store, rules: Rules, own: State, logs: dict[int, Log]) -> None:
+    def __init__(
+        self, store: Store, rules: Rules, own: State, logs: Mapping[int, Messages]
+    ) -> None:
         self._store, self._rules, self._own, self._logs = store, rules, own, logs
         self.next = Commit()  # It takes what is accepted now.
-        self.changed: dict[int, Log | None] = {}  # Its states; `None` for a removed partition.
-        self.moved: set[Log] = set()  # The partitions whose states can wait for `save_moved`.
+        self.changed: dict[int, Messages | None] = {}  # Its states; `None` for a removed partition.
+        self.moved: set[Messages] = set()  # The partitions whose states can wait for `save_moved`.
         self.due: Notifier | None = None  # It wakes `serve`. Without it, nothing waits.
         self.seconds = 0.0
-        self._pending: list[Log] = []
+        self._pending: list[Messages] = []
         self._is_due = self._has_unrecorded = False
         # From this time on, a message is committed at once: never on disk, or during a burst.
         self._lone_from = math.inf if store.is_durable else -math.inf
 
-    def submit(self, log: Log) -> None:
+    def submit(self, log: Messages) -> None:
         """Have a partition's pending messages stored."""
         self._pending.append(log)
         log.commit = self.next
@@ -44,7 +46,7 @@ class Commits:
         elif not self._is_due:
             self.request()
 
-    def save(self, log: Log) -> None:
+    def save(self, log: Messages) -> None:
         self.changed[log.key] = log
         self.request()
 

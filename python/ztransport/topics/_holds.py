@@ -2,16 +2,19 @@
 
 import logging
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, groupby
-from typing import Final
+from typing import Final, TypeAlias
 
 import ztransport as zt
 from ztransport.topics._commits import Commits
 from ztransport.topics._cursor import Cursor
-from ztransport.topics._log import Log
+from ztransport.topics._messages import Messages
 from ztransport.topics._rules import Rules
+
+IsKnown: TypeAlias = Callable[[str], bool]
+"""Returns whether any partition of the topic has a subscriber's name."""
 
 _STALL_SECONDS: Final = 5.0  # Added to a connected name's hold, so that 0 spares a healthy one.
 
@@ -41,8 +44,10 @@ class Name:
 class Holds:
     """The names of a partition, and the messages that they hold."""
 
-    def __init__(self, log: Log, rules: Rules, commits: Commits, consumed: int) -> None:
-        self.log, self.rules, self.commits = log, rules, commits
+    def __init__(
+        self, log: Messages, rules: Rules, commits: Commits, consumed: int, is_known: IsKnown
+    ) -> None:
+        self.log, self.rules, self.commits, self._is_known = log, rules, commits, is_known
         self.names: dict[str, Name] = {}
         self.cursors: set[Cursor] = set()
         self.consumed = consumed  # The highest acknowledged offset; later ones wait for anybody.
@@ -140,7 +145,7 @@ class Holds:
             ).passed_on()
         key = min(away, key=lambda name: (name.is_held, not name.is_closed, name.left_at)).key
         del self.names[key]
-        if not any(key in log.subscribers.names for log in self.log.topic.logs.values()):
+        if not self._is_known(key):
             self.log.topic.acknowledged_at.pop(key, None)
 
     def idle_seconds(self, name: Name) -> float:

@@ -1,4 +1,4 @@
-"""The messages of one partition, and the topic that it belongs to."""
+"""The messages of one partition, and the state of the topic that it belongs to."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import math
 from bisect import bisect_right
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -22,13 +22,12 @@ _logger = logging.getLogger("ztransport.broker")
 
 
 @dataclass(eq=False, slots=True)
-class Topic:
-    """What the partitions of a topic share. A partition exists only once it has been used."""
+class TopicState:
+    """What the partitions of a topic share."""
 
     name: str
     declared: tuple[str, ...]
     used_at: float
-    logs: dict[int, Log] = field(default_factory=dict)
     acknowledged_at: dict[str, float] = field(default_factory=dict)  # By name, in any partition.
     size: int = 0  # The bytes that count against the budget.
     users: int = 0
@@ -64,16 +63,15 @@ class Commit:
         self.done.set()
 
 
-class Log:
+class Messages:
     """The offsets from `begin` up to `end` are stored, and those up to `next` await a commit.
 
     Each *total* is the number of payload bytes before the offset of the same name.
     """
 
-    subscribers: Any  # Its `Subscribers`, which build on this class.
     commit: Commit | None = None  # The transaction of the last accepted message.
 
-    def __init__(self, store: Store, topic: Topic, key: int, state: State, last: list[Head]):
+    def __init__(self, store: Store, topic: TopicState, key: int, state: State, last: list[Head]):
         self._store, self.topic, self.key = store, topic, key
         self.number: int = state["number"]
         self.label = f"partition {self.number} of {topic.name!r}"
@@ -94,9 +92,7 @@ class Log:
         return self.next_total - self.begin_total + self._store.overhead * (self.next - self.begin)
 
     def state(self) -> State:
-        if not self._store.is_durable:  # Only deletions concern a store in memory.
-            return {"begin": self.begin}
-        state = {name: getattr(self, name) for name in _STORED} | self.subscribers.state()
+        state = {name: getattr(self, name) for name in _STORED}
         return {"topic": self.topic.name, "is_viewed": self.topic.is_viewed, **state}
 
     def take_batches(self, now: float) -> list[Batch]:

@@ -9,8 +9,8 @@ import ztransport as zt
 from ztransport._broker import wire
 from ztransport.topics._commits import Commits
 from ztransport.topics._cursor import Cursor
-from ztransport.topics._holds import Holds, Name
-from ztransport.topics._log import Log
+from ztransport.topics._holds import Holds, IsKnown, Name
+from ztransport.topics._messages import Messages
 from ztransport.topics._rules import Rules
 from ztransport.topics._store import State
 
@@ -20,8 +20,10 @@ _STORED: Final = ("offset", "reported", "ceiling", "has_read", "is_held", "is_cl
 class Subscribers(Holds):
     """Opens a partition's subscriptions, and keeps one committed offset for each name."""
 
-    def __init__(self, log: Log, rules: Rules, commits: Commits, state: State) -> None:
-        super().__init__(log, rules, commits, state["consumed"])
+    def __init__(
+        self, log: Messages, rules: Rules, commits: Commits, state: State, is_known: IsKnown
+    ) -> None:
+        super().__init__(log, rules, commits, state["consumed"], is_known)
         self._consumed_at: float = state["consumed_at"]
         for key, fields in state["names"].items():
             # A declaration that was never used goes with its option, since it may be misspelt.

@@ -70,7 +70,7 @@ class Table:
         log = self.logs[key] = topic.logs[state["number"]] = Log(
             self.store, topic, key, state, last
         )
-        log.subscribers = Subscribers(log, self.rules, self.commits, state)
+        log.subscribers = Subscribers(log, self.rules, self.commits, state, topic.has_name)
         topic.size += log.size
         topic.is_viewed |= state["is_viewed"]
         return log
