@@ -27,7 +27,7 @@ class LazyDelivery(Delivery):
     __slots__ = ()
 
     @property
-    def position(self) -> bytes:  # type: ignore[override]
+    def position(self) -> bytes:
         """As `Delivery.position`."""
         build: Any = tuple.__getitem__(self, 2)
         position: bytes = build()
