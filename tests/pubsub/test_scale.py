@@ -73,6 +73,7 @@ async def test_one_retry_serves_all_partitions_of_a_dead_broker_but_of_no_other(
         assert subscribed(1) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extra", [-1, 0, 1])
 async def test_each_delivery_keeps_its_own_position_however_many_partitions_there_are(extra):
     count = COPIED_PARTITIONS_MAX + extra

@@ -27,8 +27,8 @@ matches no broker's epoch, so the partition is read from its oldest message. A g
 unless that is the partition's first message, in a store that the subscriber knew before.
 """
 
-COPIED_PARTITIONS_MAX: Final = 64
-"""With up to this many partitions, each delivery has a copy of the position."""
+COPIED_PARTITIONS_MAX: Final = 128
+"""With up to this many partitions, each delivery has a copy of the position, which is faster."""
 
 _PIECE_PARTITIONS: Final = 32
 _PIECE_BYTES: Final = _PIECE_PARTITIONS * POSITION.size
