@@ -46,6 +46,9 @@ async def test_a_sink_that_runs_out_of_credit_gets_everything_in_order(backend, 
     monkeypatch.setattr(zt.Stream, "wait_room", lambda stream: waits.append(stream) or wait(stream))
     messages = [bytes([number]) * 50_000 for number in range(40)]
     async with two_echoes(backend) as (source, sink, tasks):
+        for _ in range(3):  # The source's window must outgrow the sink's, or the sender would wait.
+            await source.send(bytes(1 << 20))
+            await anext(source)
         tasks.start(lambda: source.forward(sink))
         tasks.start(lambda: source.send_many(messages))
         # Nobody reads the sink's echo yet, so it fills up. How many messages fit depends on timing.

@@ -146,3 +146,19 @@ async def test_a_unary_grpc_call_still_reaches_a_brokers_request_handler():
         broker.node.handle("shop.Orders/Place", lambda message: message.payload.upper())
         peer = await client.connect(gateway.node.address, protocol="grpc")
         assert await peer.request("shop.Orders/Place", b"tea") == b"TEA"
+
+
+@both_ways
+async def test_the_backlog_of_a_paused_reader_stays_at_the_broker(is_direct):
+    streams = []
+
+    async def push(stream):
+        streams.append(stream)
+        await stream.send_many(20 * [bytes(65_536)])
+
+    async with connected(push, is_direct) as (_, peer), peer.open_stream("jobs") as stream:
+        await until(lambda: streams and streams[0].sent_count >= 4)
+        for _ in range(5):  # Any credit of the gateway reaches the broker meanwhile.
+            await peer.request("epoch", b"")
+        assert streams[0].sent_count == 4  # The first window holds 256 KiB.
+        assert len(await roles.drained(stream)) == 20

@@ -177,6 +177,12 @@ pub enum Event {
         /// The bytes that the queue holds.
         bytes_max: u64,
     },
+    /// What `watch_source` or `watch_sink` waited for has happened (W-104). This may also follow
+    /// the stream's end.
+    RelayChanged {
+        /// The stream's id.
+        id: u64,
+    },
     /// The peer waits for acknowledgements, and asks whether the streams that this side forwards
     /// make progress on their later hops (W-103).
     ProgressInquiry,

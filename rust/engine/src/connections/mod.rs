@@ -11,6 +11,7 @@ mod handshakes;
 mod hangups;
 mod input;
 mod progress;
+mod relays;
 mod state;
 mod timeouts;
 
@@ -136,6 +137,7 @@ pub(crate) struct Connections<O: Os> {
     spares: Spares,
     /// The released messages that wait to be forwarded, and the credit withheld for them.
     backlogs: credit::Backlogs,
+    relays: relays::Relays,
 }
 
 impl<O: Os> Connections<O> {
@@ -155,6 +157,7 @@ impl<O: Os> Connections<O> {
             cipher: Vec::new(),
             spares: Spares::default(),
             backlogs: credit::Backlogs::default(),
+            relays: relays::Relays::default(),
         }
     }
 

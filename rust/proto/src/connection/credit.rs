@@ -24,7 +24,7 @@ pub(super) struct Reports {
     /// The number of the peer's LAZY frames, of which too many count as flooding.
     pub(super) lazy_frames: u64,
     /// Whether the peer has asked for credit with a BLOCKED frame since we last sent CREDIT.
-    peer_is_blocked: bool,
+    pub(super) peer_is_blocked: bool,
     /// The number of CREDIT frames sent. Each entitles the peer to one more BLOCKED frame that does
     /// not count as flooding; `blocked_frames` counts those that it has used.
     credits: u64,
@@ -84,6 +84,8 @@ impl Connection {
         let credit = Total { count, bytes };
         let flow = match frame.header {
             Header { subject: 0, id, .. } => {
+                // This precedes the acknowledgement, so that a source gets both in one CREDIT.
+                events.extend(self.unwatch_sink(id));
                 self.handle_stream_credit(id, credit, events)?;
                 Flow::Stream(id)
             }
@@ -96,6 +98,7 @@ impl Connection {
         // again if a subject or stream still lacks credit.
         self.blocking.has_sent_blocked = false;
         self.reconsider(flow);
+        self.ask_for_sinks();
         Ok(())
     }
 
@@ -144,13 +147,14 @@ impl Connection {
 
     /// Handles the peer's BLOCKED frame, which asks for flow-control credit: sends all batched
     /// credit now, or as soon as there is some.
-    pub(super) fn handle_blocked(&mut self) -> Result<(), Error> {
+    pub(super) fn handle_blocked(&mut self, events: &mut Vec<Event>) -> Result<(), Error> {
         if self.reports.blocked_frames > self.reports.credits {
             self.charge_overhead()?;
         } else {
             self.reports.blocked_frames += 1;
         }
         self.reports.peer_is_blocked = true;
+        self.notify_sources(events);
         self.respond_to_blocked();
         Ok(())
     }

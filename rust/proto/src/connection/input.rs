@@ -343,7 +343,7 @@ impl Connection {
             Kind::Pong => self.handle_pong(frame),
             Kind::GoAway => self.handle_goaway(frame, events),
             Kind::Confirm => self.handle_confirm(frame),
-            Kind::Blocked => self.handle_blocked(),
+            Kind::Blocked => self.handle_blocked(events),
         }
     }
 }

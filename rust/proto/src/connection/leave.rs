@@ -45,6 +45,7 @@ impl Connection {
         if stream.peer_ended && !stream.reset_sent {
             events.push(Event::StreamLeft { id });
         }
+        events.extend(self.unwatch_sink(id));
         self.settle_stream(id);
         Ok(())
     }

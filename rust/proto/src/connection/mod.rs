@@ -25,6 +25,7 @@ use blocking::Blocking;
 use credit::Reports;
 use deliver::CompleteMessage;
 use drain::Confirmations;
+pub use relay::SenderWait;
 
 mod admit;
 mod blocking;
@@ -39,6 +40,7 @@ mod leave;
 mod message;
 mod postpone;
 mod progress;
+mod relay;
 mod request;
 mod stream;
 mod subject;
@@ -90,6 +92,7 @@ pub struct Connection {
     /// The bytes that the peer's requests and messages occupy in our connection budget.
     held_locally: Held,
     reports: Reports,
+    relays: relay::Relays,
     /// The rate limit for streams that the peer resets before the application could serve them.
     resets: Overhead,
     liveness: Liveness,
@@ -150,6 +153,7 @@ impl Connection {
             held_by_peer: Held::default(),
             held_locally: Held::default(),
             reports: Reports::default(),
+            relays: relay::Relays::default(),
             overhead: Overhead::new(limits.overhead_burst, limits.overhead_per_second, now),
             resets: Overhead::new(
                 limits.overhead_burst.saturating_add(limits.streams_max),

@@ -96,6 +96,7 @@ impl Connection {
             events.push(Event::StreamEnd { id });
             events.extend(stream.peer_left.then_some(Event::StreamLeft { id }));
         }
+        events.extend(self.unwatch_source(id));
         self.end_laziness(id);
         self.settle_stream(id);
         Ok(())
@@ -169,6 +170,7 @@ impl Connection {
         self.streams
             .remove(id, &mut self.held_by_peer, &mut self.held_locally);
         self.reports.flows.remove(&Flow::Stream(id));
+        self.end_relay(id);
         self.unblock(Flow::Stream(id));
         if !self.streams.is_theirs(id) {
             self.wake_openers();
@@ -323,6 +325,7 @@ impl Connection {
         }
         self.assembly.remove(Key::Stream(id));
         self.unblock(Flow::Stream(id));
+        self.end_relay(id);
         let header = Header::new(Kind::StreamReset, flags, 0, id);
         self.put_last(header, reason_body(code, text));
         self.settle_stream(id);

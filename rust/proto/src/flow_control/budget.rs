@@ -221,6 +221,11 @@ impl Held {
         self.release_messages(cost);
     }
 
+    /// Whether messages fill some of the part of the budget that is kept for awaited ones.
+    pub(crate) const fn uses_reserve(&self, shares: Shares) -> bool {
+        self.messages > Priority::Small.ceiling(shares.messages(), shares)
+    }
+
     /// Whether the opening payloads of open streams leave space for another.
     #[inline]
     pub(crate) const fn allows_opening(&self, claim: Claim, shares: Shares) -> bool {

@@ -3,6 +3,8 @@
 //! Both numbers in a CREDIT frame are cumulative, so that credits can be repeated or merged without
 //! changing their meaning.
 
+use std::ops::Range;
+
 use super::{Claim, Held, MESSAGE_OVERHEAD_BYTES, Need, Shares, WINDOW_BYTES_INITIAL, cost};
 use crate::limits::Limits;
 
@@ -195,6 +197,12 @@ impl Sender {
             || !self
                 .window
                 .reaches_credit_threshold(&self.sent, &self.consumed, max)
+    }
+
+    /// The offsets of the sent bytes that the peer has not credited yet.
+    #[must_use]
+    pub(crate) fn uncredited(&self) -> Range<u64> {
+        self.consumed.bytes..self.sent.bytes
     }
 
     /// The total number of messages sent.

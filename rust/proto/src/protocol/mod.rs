@@ -634,8 +634,9 @@ impl Codec {
         }
     }
 
+    /// The ZT/1 connection, if that is the protocol.
     #[inline]
-    fn zt(&mut self) -> Option<&mut Connection> {
+    pub fn zt(&mut self) -> Option<&mut Connection> {
         match self {
             Self::Zt(codec) | Self::Undecided(codec, _) => Some(codec),
             Self::Zeebe(_) | Self::External(_) => None,

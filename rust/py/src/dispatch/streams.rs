@@ -184,6 +184,9 @@ pub(crate) fn handle(
                 outbound::failed(stream, why)
             })
         }
+        Event::RelayChanged { id } => {
+            (engine.get()).with(py, |core| core.engine.update_relays(connection, id))
+        }
         Event::ProgressInquiry => progress::answer_inquiry(engine, connection),
         Event::StreamClosed { id } => {
             apply(engine, behind, forget(engine, (connection, id))?, complete)

@@ -168,11 +168,15 @@ impl StreamCore {
     /// Called before the reader sleeps: has the engine acknowledge all consumed messages, and
     /// signal to the peer that more are wanted.
     pub(crate) fn report_demand(&self, py: Python<'_>) -> PyResult<()> {
-        let Some((connection, id)) = self.state.lock().key else {
-            return Ok(());
-        };
-        self.engine()
-            .with(py, |core| core.engine.await_stream(connection, id))
+        let (key, sink) = self.state.with(|state| (state.key, state.forwarded_to));
+        let Some(key) = key else { return Ok(()) };
+        self.engine().with(py, |core| {
+            if sink.is_some() {
+                // The reader has stopped forwarding, and must not wait for the sink.
+                core.engine.release_forwarded(key);
+            }
+            core.engine.await_stream(key.0, key.1);
+        })
     }
 
     /// Resets the stream with a fault. The peer still learns exactly how many of its messages were

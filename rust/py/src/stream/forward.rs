@@ -1,4 +1,5 @@
-//! Forwards one stream to another: its messages, and its permission to acknowledge lazily.
+//! Forwards one stream to another: its messages, its credit, and its permission to acknowledge
+//! lazily.
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
@@ -11,6 +12,7 @@ impl StreamCore {
     /// Moves the buffered messages to `sink`, as far as it has credit. Returns whether that was
     /// all, or `None` if there were none.
     pub(crate) fn forward(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<Option<bool>> {
+        self.set_sink(py, sink)?;
         let first = |state: &mut State| {
             let run = state.chunks.iter().take(RUN_MESSAGES_MAX);
             let run: Vec<_> = run.map(|chunk| chunk.bind(py).clone()).collect();
@@ -31,8 +33,33 @@ impl StreamCore {
                 break;
             }
         }
-        self.advance(py)?;
+        self.advance_forwarded(py)?;
         Ok(Some(next.is_none()))
+    }
+
+    /// Like `advance`, but the sender's credit waits for that of the sink.
+    fn advance_forwarded(&self, py: Python<'_>) -> PyResult<()> {
+        self.engine().with(py, |core| {
+            let forwarded = self
+                .state
+                .with(|state| Some((state.key?, state.forwarded_to?, state.ledger.progress()?)));
+            if let Some((source, sink, progress)) = forwarded {
+                core.advance_forwarded(source, sink, progress);
+            }
+        })
+    }
+
+    /// Records the stream to which this one is forwarded. The sender gets the credit that was
+    /// withheld for a former sink, which may never return it.
+    fn set_sink(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<()> {
+        let sink = sink.state.lock().key;
+        let redirected = self.state.with(|state| {
+            let former = std::mem::replace(&mut state.forwarded_to, sink);
+            state.key.filter(|_| former.is_some() && former != sink)
+        });
+        redirected.map_or(Ok(()), |source| {
+            (self.engine()).with(py, |core| core.engine.release_forwarded(source))
+        })
     }
 
     /// Forwards new messages on behalf of a reader that sleeps in `Stream.forward`, which saves a
@@ -43,12 +70,19 @@ impl StreamCore {
             .waiting_sink(py)?
             .map(|sink| self.forward(py, sink.get()))
         {
-            Some(Ok(Some(true))) => self.report_demand(py),
+            Some(Ok(Some(true))) => self.report_forwarder_demand(py),
             Some(Err(error)) if !error.is_instance_of::<PyException>(py) => {
                 self.wake_reader(py).and(Err(error))
             }
             _ => self.wake_reader(py),
         }
+    }
+
+    /// Like `report_demand`, for a reader in `Stream.forward`.
+    pub(crate) fn report_forwarder_demand(&self, py: Python<'_>) -> PyResult<()> {
+        let (connection, id) = self.key(py)?;
+        self.engine()
+            .with(py, |core| core.engine.await_stream(connection, id))
     }
 
     /// Returns the sink of a reader that sleeps in `Stream.forward`, and has not been cancelled.

@@ -530,8 +530,6 @@ impl StreamCore {
     /// are removed from this stream but not acknowledged. Returns whether all were forwarded, or
     /// `None` if none had arrived.
     fn _forward(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<Option<bool>> {
-        let key = sink.state.lock().key;
-        self.state.lock().forwarded_to = key;
         self.forward(py, sink)
     }
 
@@ -610,7 +608,10 @@ impl StreamCore {
             the one before: read in one task and hand the messages out";
         let reader = self.state.lock().reader;
         self.engine().check_one_reader(py, reader, text)?;
-        self.report_demand(py)?;
+        match sink {
+            Some(_) => self.report_forwarder_demand(py)?,
+            None => self.report_demand(py)?,
+        }
         let sink = sink
             .map(|sink| PyWeakrefReference::new(sink))
             .transpose()?

@@ -153,6 +153,17 @@ impl Core {
     /// queued handlers start, and may write an acknowledgement immediately.
     pub(crate) fn advance_stream(&mut self, (connection, id): Key, progress: Progress) {
         self.engine.advance_stream(connection, id, progress);
+        self.record_progress((connection, id), progress);
+    }
+
+    /// Like `advance_stream`, for messages that were forwarded to the stream `sink`.
+    pub(crate) fn advance_forwarded(&mut self, source: Key, sink: Key, progress: Progress) {
+        self.engine.advance_forwarded(source, sink, progress);
+        self.record_progress(source, progress);
+    }
+
+    #[inline]
+    fn record_progress(&mut self, (connection, id): Key, progress: Progress) {
         if let Some(entry) = self.connection(connection) {
             entry.handlers.record(id, progress);
             if entry.handlers.has_waiting() {
