@@ -185,6 +185,23 @@ def test_a_rejection_ends_a_groups_request_in_its_thread_and_keeps_no_payload(si
     assert [total(site.group, name) for name in ("calls", "errors", "calls_in_flight")] == [1, 0, 0]
 
 
+@pytest.mark.parametrize("callee", ["peer", "group"])
+def test_a_blocked_caller_creates_the_exception_of_its_rejection(callee, site, monkeypatch):
+    def noted(error, *arguments):
+        creators.append(threading.current_thread())
+        initialize(error, *arguments)
+
+    creators, initialize = [], zt.Rejected.__init__
+    monkeypatch.setattr(zt.Rejected, "__init__", noted)
+    for server in site.servers:
+        server.handle("get", reject)
+    for _ in range(20):  # The loop delivers those that arrive while it is awake.
+        with pytest.raises(zt.Rejected, match="404: no such order") as raised:
+            getattr(site, callee).request("get", b"")
+        assert raised.value._has_escaped()
+    assert threading.current_thread() in creators
+
+
 def test_a_rejection_ends_a_peers_run_of_failures(site):
     for server in site.servers:
         server.handle("get", reject)

@@ -17,6 +17,7 @@ use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::dispatch;
 use crate::handlers::inbox::Inbox;
+use crate::peer::fault;
 use crate::runtime::application_threads::{ApplicationThreads, Polling, Sleeper};
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::interpreter_exit;
@@ -117,7 +118,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
             return Ok(method.py().None());
         }
         drop(self);
-        waiter.get().unwrap(method.py())
+        fault::raised(method.py(), waiter.get().unwrap(method.py())?)
     }
 
     /// Calls the Python function `take` until it returns an item. After each empty result, blocks

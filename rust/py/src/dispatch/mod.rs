@@ -20,7 +20,6 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{Batch, Poll};
 use ztransport_proto::event::Event;
-use ztransport_proto::fault::FaultCode;
 
 use crate::convert;
 use crate::dispatch::streams::Opening;
@@ -28,6 +27,7 @@ use crate::dispatch::turn::Turn;
 use crate::errors;
 use crate::handlers::message::Envelope;
 use crate::handlers::{pool, unread};
+use crate::peer::fault::ReceivedFault;
 use crate::peer::reply::ResponseMetadata;
 use crate::routing::routes::RESERVED_PREFIX;
 use crate::runtime::core::Engine;
@@ -265,15 +265,14 @@ impl Turn<'_, '_> {
                 text,
                 defect,
             } => {
-                let error = match code {
-                    // A caller that had cancelled would get no event. So the peer has cancelled the
-                    // request itself, because the deadline passed on its clock first.
-                    FaultCode::Cancelled => errors::expired(self.py),
-                    _ => errors::fault(self.py, code, retry, &convert::text(batch.bytes(&text))),
+                let fault = ReceivedFault {
+                    code,
+                    retry,
+                    text: convert::text(batch.bytes(&text)),
+                    defect,
+                    response: std::mem::take(&mut self.response),
                 };
-                let error = errors::with_defect(self.py, error, defect);
-                std::mem::take(&mut self.response).attach(error.value(self.py))?;
-                self.complete(token, Err(error))
+                self.fail(token, fault)
             }
             Event::Expired { token } => {
                 peer_events::complete(self.engine, token, Err(errors::expired(self.py)))
@@ -307,6 +306,15 @@ impl Turn<'_, '_> {
             }
             other => streams::handle(self.engine, batch, other, self.is_behind),
         }
+    }
+
+    /// Completes an outgoing request with its peer's error reply.
+    fn fail(&self, token: u64, fault: ReceivedFault) -> PyResult<()> {
+        let outcome = match self.engine.get().is_application_thread() {
+            true => Py::new(self.py, fault).map(Py::into_any),
+            false => Err(fault.to_error(self.py)),
+        };
+        self.complete(token, outcome)
     }
 
     /// Serves a request, or puts it into the backlog.

@@ -16,7 +16,8 @@ pub(super) enum State {
     Pending,
     /// The engine has the request, under this token.
     Sent(u64),
-    /// The request to a single replica has failed. Its caller decides on a retry.
+    /// The request to a single replica has failed. Its caller decides on a retry. This is an
+    /// exception or a `ReceivedFault`.
     Failed(Py<PyAny>),
     Ended(Py<PyAny>),
     /// The replica is another address of a node that has a slot already.

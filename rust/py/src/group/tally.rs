@@ -18,6 +18,7 @@ use crate::gc::{self, Visit, Visited};
 use crate::group::choice::CallCounts;
 use crate::group::router::{self, Replica, Router};
 use crate::group::slots::{Slots, State};
+use crate::peer::fault;
 use crate::peer::handle::PeerHandle;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
@@ -179,10 +180,11 @@ impl Tally {
 
     /// Return the reply to `request`, which may be an error; `None` while there is none.
     fn reply(&self, py: Python<'_>) -> Option<Py<PyAny>> {
-        self.slots.with(|slots| match &slots.slots.first()?.state {
+        let reply = self.slots.with(|slots| match &slots.slots.first()?.state {
             State::Ended(reply) | State::Failed(reply) => Some(reply.clone_ref(py)),
             _ => None,
-        })
+        })?;
+        Some(fault::raised(py, reply).unwrap_or_else(|error| error.into_value(py).into_any()))
     }
 
     /// Return the results so far, by the names of their replicas.
@@ -258,7 +260,8 @@ impl Tally {
             Some((_, State::Sent(token))) => return Engine::take_over(engine, token).map(Some),
             Some((replica, State::Ended(reply))) => (replica, Ok(reply)),
             Some((replica, State::Failed(error))) => {
-                (replica, Err(PyErr::from_value(error.into_bound(py))))
+                let raise = |error: Py<PyAny>| Err(PyErr::from_value(error.into_bound(py)));
+                (replica, fault::raised(py, error).and_then(raise))
             }
             _ => return Ok(None),
         };
@@ -315,7 +318,7 @@ impl Tally {
         let router = tally.router.get();
         let replica = tally.replica(py, index);
         replica.get().end();
-        let is_reply = outcome.is_ok();
+        let is_reply = (outcome.as_ref()).is_ok_and(|value| !fault::is_fault(value.bind(py)));
         let outcome = outcome.unwrap_or_else(|error| error.into_value(py).into_any());
         let is_deferred = match is_reply {
             true => router.needs_verdict(&replica, tally.subject.bind(py))?,

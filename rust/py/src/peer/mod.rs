@@ -3,6 +3,7 @@
 mod calls;
 pub(crate) mod departed;
 pub(crate) mod entry;
+pub(crate) mod fault;
 pub(crate) mod handle;
 mod methods;
 pub(crate) mod reply;
