@@ -66,11 +66,10 @@ def test_no_link_leads_to_a_page_that_only_sphinx_can_show():
     assert [name for name, file, _ in all_links() if file in unreadable] == []
 
 
-def test_the_index_or_that_of_the_api_links_to_every_page():
+def test_the_index_or_the_api_reference_links_to_every_page():
     pages = {tree.ROOT / name for name in tree.texts(".md") if name.startswith("docs/")}
-    linked = {
-        file for index in ("index.md", "reference/api.md") for file, _ in links_of(DOCS / index)
-    }
+    indexes = ("index.md", "reference/api.md", "reference/api/sync.md")
+    linked = {file for index in indexes for file, _ in links_of(DOCS / index)}
     assert pages - linked - pages_for_sphinx_alone() == {DOCS / "index.md"}
 
 
