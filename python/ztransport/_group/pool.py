@@ -328,8 +328,10 @@ class Pool(verdicts.ReplicaSet):
     def peer_of(self, key_hash: int) -> Peer | None:
         """Return the connection that a key selects now; `None` if there is none."""
         while replica := self.balancer.owner(self.now(), key_hash):
-            with suppress(Error):  # If its connection has just ended, the key moves on.
+            try:  # `suppress` would take a third of the time of `Group.peer_for`.
                 return self.usable(replica)
+            except Error:
+                continue  # Its connection has just ended, so the key moves on.
         return None
 
     def probe(self, replica: Replica) -> None:
