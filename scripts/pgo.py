@@ -1,31 +1,23 @@
-"""`make pgo`: profile-guided optimisation of the extension, for this machine's architecture.
+"""`make pgo`: record the profile that guides release builds, for this compiler and architecture.
 
-It builds an instrumented wheel, runs scripts/training.py on it, and compiles the extension again
-with the profile. `make wheels` uses the same profile for every version of Python.
+It builds an instrumented wheel, runs scripts/training on it, and stores the profile in
+rust/profile. scripts/guidance.py gives it to the builds of make, pip and `make wheels`.
 """
 
 from __future__ import annotations
 
-import os
-import re
-import shlex
 import shutil
 import subprocess
-import tomllib
+import tempfile
 import zipfile
 from pathlib import Path
 
+from scripts import guidance
 from scripts.first_answer import ROOT, run
+from scripts.guidance import about_rustc
 
 WORK, VENV = ROOT / "target" / "pgo", ROOT / ".venv"
 MATURIN, PYTHON = VENV / "bin" / "maturin", VENV / "bin" / "python"
-
-
-def about_rustc(field: str) -> str:
-    """Return a field of `rustc -vV`."""
-    found = re.search(rf"^{field}: (.+)$", run("rustc", "-vV"), re.MULTILINE)
-    assert found is not None
-    return found[1]
 
 
 def profdata() -> Path:
@@ -42,7 +34,10 @@ def profdata() -> Path:
     if installed:
         return Path(installed)
     for tool, install in ways.items():
-        if shutil.which(install[0]) and subprocess.run(install, check=False).returncode == 0:
+        if shutil.which(install[0]):
+            subprocess.run(install, check=False)
+        # rustup's toolchain may not be the one in use.
+        if tool.exists():
             return tool
     raise SystemExit(
         f"a profile-guided build needs llvm-profdata of LLVM {major}: "
@@ -50,35 +45,35 @@ def profdata() -> Path:
     )
 
 
-def with_flag(flag: str) -> dict[str, str]:
-    """Return the variable that adds a flag of rustc. It replaces all others, so it repeats them."""
-    config = tomllib.loads((ROOT / ".cargo" / "config.toml").read_text(encoding="utf-8"))
-    flags = [*config["build"]["rustflags"], *shlex.split(os.environ.get("RUSTFLAGS", "")), flag]
-    return {"CARGO_ENCODED_RUSTFLAGS": "\x1f".join(flags)}
-
-
-def train() -> dict[str, str]:
-    """Record a profile, and return the variables with which a build for this machine uses it.
-
-    That build must name its `--target` too: the names of the profile's functions depend on it.
-    """
-    tool, counts, profile = profdata(), WORK / "counts", WORK / "ztransport.profdata"
+def instrumented(target: str) -> Path:
+    """Build the package with counters in its extension, and return the folder that has it."""
     shutil.rmtree(WORK, ignore_errors=True)
     command = ["build", "--release", "--locked", "--auditwheel", "skip", "--out", str(WORK)]
-    target = ["--target", about_rustc("host"), "--interpreter", str(PYTHON)]
-    run(MATURIN, *command, *target, variables=with_flag(f"-Cprofile-generate={counts}"))
+    variables = guidance.with_flags(target, "-Cprofile-generate")
+    run(MATURIN, *command, "--interpreter", PYTHON, variables=variables)
     with zipfile.ZipFile(next(WORK.glob("*.whl"))) as wheel:
         wheel.extractall(WORK / "package")
-    run(PYTHON, "-m", "scripts.training", variables={"PYTHONPATH": str(WORK / "package")})
-    run(tool, "merge", "--output", profile, counts)
-    return with_flag(f"-Cprofile-use={profile}")
+    return WORK / "package"
+
+
+def train(package: Path, tool: Path) -> bytes:
+    """Run the training load on an instrumented package, and return its profile."""
+    # LLVM would take a % in the checkout's path for a placeholder.
+    with tempfile.TemporaryDirectory() as counts:
+        variables = {"PYTHONPATH": str(package), "LLVM_PROFILE_FILE": f"{counts}/%p.profraw"}
+        run(PYTHON, "-m", "scripts.training", variables=variables)
+        profile = Path(counts, "merged.profdata")
+        run(tool, "merge", "--output", profile, *Path(counts).glob("*.profraw"))
+        return profile.read_bytes()
 
 
 def main() -> None:
-    """Replace the extension in .venv by a profile-guided build."""
-    variables = train() | {"VIRTUAL_ENV": str(VENV), "PIP_QUIET": "1"}
-    target = about_rustc("host")
-    run(MATURIN, "develop", "--release", "--locked", "--target", target, variables=variables)
+    """Replace the profile of this machine's architecture."""
+    target, tool = about_rustc("host"), profdata()
+    package = instrumented(target)
+    print("Running the training load, which takes about a minute", flush=True)
+    guidance.store(target, train(package, tool))
+    print(f"Recorded the profile for {target} in rust/profile")
 
 
 if __name__ == "__main__":

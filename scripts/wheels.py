@@ -18,7 +18,7 @@ import zipfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from scripts import pgo
+from scripts import guidance
 from scripts.first_answer import ROOT, check_answer, run
 
 WORK, OUT = ROOT / "target" / "wheels-work", ROOT / "target" / "wheels"
@@ -34,20 +34,36 @@ class NotRun(Exception):
     """No interpreter is available for a wheel; the message gives the reason."""
 
 
-def build(processor: str, pythons: Sequence[str]) -> None:
-    """Build both packages' wheels for one processor, with Zig's C compiler and linker.
+def variables_for(target: str) -> dict[str, str]:
+    """Return the variables of a build. Exits if this machine's profile does not fit it."""
+    if target != guidance.about_rustc("host") or not guidance.has_profile(target):
+        return guidance.variables(target)
+    try:
+        return guidance.guided(target)
+    except guidance.Unguided as reason:
+        raise SystemExit(f"The wheels would not be profile-guided, as {reason}.") from None
 
-    The library's are profile-guided on this machine's own architecture, where they can be trained.
-    """
-    target = f"{processor}-unknown-linux-gnu"
-    if not Path(run("rustc", "--print", "target-libdir", "--target", target).strip()).is_dir():
+
+def install_target(target: str) -> None:
+    """Install Rust's standard library for a target, unless it is there."""
+    library = Path(run("rustc", "--print", "target-libdir", "--target", target).strip())
+    if not library.is_dir() and shutil.which("rustup"):
         run("rustup", "target", "add", target)
+    if not library.is_dir():
+        release = guidance.about_rustc("release")
+        raise SystemExit(
+            f"This Rust cannot build for {target}. Use rustup's: run `rustup toolchain install "
+            f"{release}` and set RUSTUP_TOOLCHAIN={release}, or name another --processor."
+        )
+
+
+def build(target: str, pythons: Sequence[str], variables: dict[str, str]) -> None:
+    """Build both packages' wheels for one target, with Zig's C compiler and linker."""
     interpreters = [word for python in pythons for word in ("-i", f"python{python}")]
     command = ["build", "--release", "--locked", "--zig", "--compatibility", GLIBC]
     command += ["--target", target, "--out", str(OUT)]
-    guided = pgo.train() if processor == platform.machine() else None
-    run(TOOLS / "maturin", *command, *interpreters, variables=guided)
-    run(TOOLS / "maturin", *command, place=ROOT / "bench")
+    run(TOOLS / "maturin", *command, *interpreters, variables=variables)
+    run(TOOLS / "maturin", *command, variables=variables, place=ROOT / "bench")
 
 
 def checked(wheel: Path) -> str:
@@ -144,9 +160,13 @@ def main() -> None:
     parser.add_argument("--built", action="store_true", help="check the wheels that are there")
     options = parser.parse_args()
     if not options.built:
+        targets = [f"{processor}-unknown-linux-gnu" for processor in options.processor]
+        variables = {target: variables_for(target) for target in targets}
+        for target in targets:
+            install_target(target)
         shutil.rmtree(OUT, ignore_errors=True)
-        for processor in options.processor:
-            build(processor, options.python)
+        for target in targets:
+            build(target, options.python, variables[target])
     check_complete(options.python, options.processor)
     for wheel in sorted(OUT.glob("ztransport-*.whl")):
         print(f"{wheel.name}: {checked(wheel)}, {examined(wheel)}", flush=True)

@@ -21,12 +21,18 @@ jobs:
           - { runner: ubuntu-24.04-arm, processor: aarch64 }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
+    env:
+      RUSTUP_TOOLCHAIN: "1.95.0"
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v3
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      # Only the profile of x86-64 is checked in. `make wheels` fails if that is stale.
+      - run: make pgo
+        if: matrix.processor != 'x86_64'
       - run: make wheels WHEELS_ARGS="--processor ${{ matrix.processor }}"
       - uses: actions/upload-artifact@v6
         with:

@@ -25,6 +25,8 @@ TEST_STAMP := $(VENV)/.stamp-test
 # .venv holds one build. The first stamp marks it as up to date, the second as also optimised.
 CURRENT_STAMP := $(VENV)/.stamp-current
 BUILD_STAMP := $(VENV)/.stamp-extension
+# The variables that give a release build its profile. No other build may get them.
+GUIDANCE := $(VENV)/.guidance
 DOCS := docs/_build
 
 # These make one word for the shell, whatever characters the path has.
@@ -33,11 +35,14 @@ absolute = $(call quoted,$(abspath $(1)))
 # A name or a path with ~ is left to the shell.
 BASE_PYTHON := $(if $(shell test -x $(call quoted,$(PYTHON)) && echo path),$(call quoted,$(PYTHON)),$(PYTHON))
 
-# The check unpacks a toolchain into this folder if the machine has no usable Rust.
+# The check unpacks the pinned toolchain into this folder if the machine has another Rust, or none.
+# A toolchain that the user has named is left alone.
+ifndef RUSTUP_TOOLCHAIN
 RUST := $(VENV)/rust
-PREREQUISITES := scripts/prerequisites.sh $(BASE_PYTHON) $(RUST)
 export PATH := $(abspath $(RUST)/bin):$(value PATH)
-# pyproject.toml names a wrapper of maturin's backend.
+endif
+PREREQUISITES := scripts/prerequisites.sh $(BASE_PYTHON) $(RUST)
+# Each pyproject.toml names a wrapper of maturin's backend.
 export MATURIN_NO_MISSING_BUILD_BACKEND_WARNING := 1
 # maturin refuses to choose between .venv and an active conda environment.
 unexport CONDA_PREFIX
@@ -95,14 +100,15 @@ $(MATURIN_STAMP) $(RUNTIME_STAMP) $(TEST_STAMP) $(VENV_STAMP) $(VENV)/.stamp-not
 	@touch $@
 
 # A build is stamped with the time at which it began, so that files edited meanwhile are newer.
-$(BUILD_STAMP): $(BUILD_SOURCES)
+$(BUILD_STAMP): $(BUILD_SOURCES) $(wildcard rust/profile/*)
 	@$(PREREQUISITES)
 	@echo "Building with optimisation. On two cores, the first build takes 5 to 10 minutes."
 	@$(DOWNLOAD)
 	@rm -f $(CURRENT_STAMP) && touch $@.begun
-	@$(call COMPILE,release)
-	@$(DEVELOP) --release
-	@$(call DEVELOP_BENCH,--release)
+	@$(BASE_PYTHON) scripts/guidance.py >$(GUIDANCE)
+	@source $(GUIDANCE); $(call COMPILE,release)
+	@source $(GUIDANCE); $(DEVELOP) --release
+	@source $(GUIDANCE); $(call DEVELOP_BENCH,--release)
 	@scripts/fix_launchers.sh $(VENV)
 	@touch -r $@.begun $(CURRENT_STAMP) && mv $@.begun $@
 

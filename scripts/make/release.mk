@@ -2,7 +2,7 @@
 
 WHEELS_ARGS ?=
 
-.PHONY: lint-tools audit lock wheels rustdoc
+.PHONY: lint-tools audit lock pgo wheels rustdoc
 
 lint-tools: prerequisites # cargo-deny without advisories, actionlint, and the list of licences
 	deny=$$(scripts/tool.sh cargo-deny) && "$$deny" --locked check licenses bans sources
@@ -16,6 +16,10 @@ audit: lint-tools $(AUDIT_TOOLS)/.installed ## check the dependencies' licences 
 lock: $(VENV_STAMP) ## regenerate the locked requirements and the third-party licences
 	scripts/lock.sh $(BIN)/python
 	$(BIN)/python scripts/licences.py
+
+pgo: prerequisites $(RUNTIME_STAMP) ## record the profile that guides release builds, and build with it
+	$(BIN)/python -m scripts.pgo
+	@$(SUBMAKE) $(BUILD_STAMP)
 
 wheels: prerequisites $(RUNTIME_STAMP) $(WHEEL_TOOLS)/.installed ## build wheels for x86-64 and ARM and run them; WHEELS_ARGS=--help
 	PATH=$(call absolute,$(WHEEL_TOOLS)/bin):"$$PATH" python -m scripts.wheels $(WHEELS_ARGS)

@@ -13,6 +13,7 @@ from tests.support.threads import IS_FREE_THREADED
 
 pytestmark = pytest.mark.slow
 
+WITHOUT_EXTENSION = "compileall|scripts.install_release|scripts.pgo"
 CREATED = [
     ".venv/bin/ztransport-load",
     ".venv/.stamp-extension",
@@ -96,7 +97,7 @@ def test_a_target_installs_each_program_before_it_uses_it(goal):
         (r"absent/bin/(?!maturin)", "requirements/runtime.txt"),
         (r"-m pytest", "requirements/test.txt"),
         (r"bin/(ruff|mypy|sphinx-build)", "requirements/dev.txt"),
-        (r"bin/(ztransport|python -m (?!compileall|scripts.install_release))", "develop --locked"),
+        (rf"bin/(ztransport|python -m (?!{WITHOUT_EXTENSION}))", "develop --locked"),
     ]:
         if used := re.search(use, done.stdout):
             assert installation in done.stdout[: used.start()], used[0]

@@ -22,6 +22,7 @@ RECORDING_MATURIN = {
     "recorder.py": """import os, subprocess
 def main():
     print("paths:", os.environ["VIRTUAL_ENV"], os.environ.get("CARGO"))
+    print("plain:", os.environ["ZTRANSPORT_WHY_NO_PGO"])
     assert "CONDA_PREFIX" not in os.environ, "maturin would refuse it beside VIRTUAL_ENV"
     with open("main.rs", "w") as source:
         source.write("fn main() {}")
@@ -69,6 +70,8 @@ def test_make_builds_in_a_path_with_the_special_characters_of_the_shell(is_inter
     done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert f"paths: {folder}/.venv {folder}/scripts/cargo_both.sh\n" in done.stdout
+    assert done.stdout.count("plain: there is no profile") == done.stdout.count("paths:") == 3
+    assert done.stderr.count("not profile-guided") == 1
     assert done.stdout.count("the first build takes") == 1
     assert not re.search("install_locked|--locked", done.stdout + done.stderr)
 

@@ -206,8 +206,18 @@ def _build() -> Iterator[Finding]:
                 SPOILS,
                 "build",
                 f"the {what} is built for {profile}, several times slower than for release",
-                "make build, or maturin develop --release",
+                "make build, or pip install . ./bench",
             )
+    if profiles["extension"] == "release":
+        yield _guidance(built_with())
+
+
+def _guidance(built: dict[str, str]) -> Finding:
+    if built["pgo"] == "yes":
+        return Finding(GOOD, "build", "the extension is profile-guided")
+    cause, _, remedy = built["why_no_pgo"].partition(": ")
+    what = f"the extension is not profile-guided, and so is slower, as {cause}"
+    return Finding(WARNING, "build", what, remedy)
 
 
 def _trio() -> Iterator[Finding]:

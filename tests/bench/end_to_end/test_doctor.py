@@ -94,11 +94,23 @@ def test_a_debug_build_of_the_extension_or_generator_invalidates_a_measurement(
         ("release", "debug", ["generator"]),
         ("release", "release", []),
     ):
-        monkeypatch.setattr(f"{DOCTOR}.built_with", lambda built=extension: {"profile": built})
+        built_with = {"profile": extension, "pgo": "yes"}
+        monkeypatch.setattr(f"{DOCTOR}.built_with", built_with.copy)
         monkeypatch.setattr(f"{DOCTOR}.generator.about", lambda built=program: {"profile": built})
-        findings = found("build", monkeypatch)
+        findings = [one for one in found("build", monkeypatch) if one.level != doctor.GOOD]
         assert [finding.what.split()[1] for finding in findings] == expected
         assert {finding.level for finding in findings} <= {doctor.SPOILS}
+
+
+def test_a_plain_build_is_a_warning_with_its_cause_and_remedy(monkeypatch):
+    built_with = {"profile": "release", "pgo": "no", "why_no_pgo": "it is stale: record it"}
+    monkeypatch.setattr(f"{DOCTOR}.built_with", built_with.copy)
+    monkeypatch.setattr(f"{DOCTOR}.generator.about", lambda: {"profile": "release"})
+    (finding,) = found("build", monkeypatch)
+    assert (finding.level, finding.remedy) == (doctor.WARNING, "record it")
+    assert finding.what.endswith("it is stale")
+    built_with["pgo"] = "yes"
+    assert [finding.level for finding in found("build", monkeypatch)] == [doctor.GOOD]
 
 
 def test_a_fallback_from_trios_internals_is_a_warning_and_is_recorded(
