@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Names every missing prerequisite in one line each and exits 2 when there is one.
-# Usage: prerequisites.sh PYTHON [FOLDER]. Without a usable Rust, it unpacks one into FOLDER.
+# Usage: prerequisites.sh PYTHON [FOLDER]. It unpacks the pinned Rust into FOLDER if that is missing.
 set -u
 
 python=${1:-python3} folder=${2:-}
@@ -37,6 +37,21 @@ unpack_rust() {
     [ -n "$folder" ] && [ "$missing" = 0 ] && "$python" "${0%/*}/rust.py" "$folder"
 }
 
+# Only the pinned Rust can use the profile in rust/profile. Another still builds, so a download that
+# has failed is not tried again at each step.
+prefer_pinned_rust() {
+    [ -n "$folder" ] && [ "$missing" = 0 ] && [ "$(uname -m)" = x86_64 ] || return 0
+    local pinned failed=$folder.unavailable
+    pinned=$(awk -F '"' '/^rustc = / { print $2 }' "${0%/*}/../requirements/rust.toml")
+    local release=${pinned#rustc }
+    [[ $(rustc --version 2>/dev/null) != "$pinned" || $version != "cargo ${release%% *}"* ]] || return 0
+    [ "$(cat "$failed" 2>/dev/null)" != "$pinned" ] || return 0
+    if ! unpack_rust; then
+        echo "Going on with the installed ${version%% (*}. To try again, delete $failed." >&2
+        mkdir -p "${folder%/*}" && echo "$pinned" >"$failed"
+    fi
+}
+
 # Prints the command that gives this machine a current Rust.
 rust_command() {
     if has rustup; then
@@ -53,6 +68,8 @@ if ! version=$(cargo --version 2>/dev/null); then
     unpack_rust || miss "cargo, of Rust 1.88 or newer. Run: $(rust_command)"
 elif ! awk '{ split($2, v, "."); exit !(v[1] > 1 || (v[1] == 1 && v[2] >= 88)) }' <<<"$version"; then
     unpack_rust || miss "${version%% (*} is older than 1.88. Run: $(rust_command)"
+else
+    prefer_pinned_rust
 fi
 
 exit $((missing * 2))

@@ -79,7 +79,7 @@ def main(folder: Path) -> None:
         sys.exit("Rust cannot be downloaded with a free-threaded Python: py-rattler has no wheel.")
     packages = [Package(**entry) for entry in pins[system]]
     print(
-        f"This machine has no usable Rust, so make downloads Rust {pins['version']}:\n"
+        f"make downloads Rust {pins['version']}, whose builds are profile-guided and so faster:\n"
         f"{sum(package.megabytes for package in packages)} MB from {pins['channel']}, "
         f"and {pins['client_megabytes']} MB for the conda client py-rattler.\n"
         f"It takes {pins['unpacked_megabytes']} MB in {folder}.",

@@ -14,6 +14,10 @@ concurrency:
 permissions:
   contents: read
 
+# Otherwise make would download the pinned Rust, and nothing would test the newest.
+env:
+  RUSTUP_TOOLCHAIN: stable
+
 jobs:
   # Warnings are errors here, and each Rust release adds some, so the toolchain is pinned.
   lint:

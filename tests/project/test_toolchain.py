@@ -21,6 +21,8 @@ from tests.support.threads import IS_FREE_THREADED
 
 pytestmark = pytest.mark.slow
 
+OLDEST = {"cargo": "cargo 1.88.0", "rustc": "rustc 1.88.0"}
+
 
 @pytest.fixture
 def channel(tmp_path, monkeypatch):
@@ -88,30 +90,47 @@ def test_a_free_threaded_python_does_not_try_to_compile_the_client(tmp_path, mon
 def test_the_pinned_rust_is_the_one_of_ci_and_the_container():
     pins = tomllib.loads(tree.text_of("requirements/rust.toml"))
     assert all(f"-{pins['version']}-" in entry["path"] for entry in pins["x86_64-glibc"])
-    assert f'TOOLCHAIN: "{pins["version"]}"' in tree.text_of(".github/workflows/ci.yml")
+    for workflow in ("ci", "release"):
+        text = tree.text_of(f".github/workflows/{workflow}.yml")
+        assert f'TOOLCHAIN: "{pins["version"]}"' in text
     assert f"rust:{pins['version']}-" in tree.text_of("Containerfile")
 
 
-def check_offline(folder, program, output):
-    """Run `make prerequisites` in a new checkout, where `program` only prints `output`."""
+def check_offline(folder, *arguments, **programs):
+    """Run `make prerequisites` in a checkout, where each of `programs` only prints its text."""
     for name in ("scripts", "requirements"):
-        shutil.copytree(tree.ROOT / name, folder / name)
+        shutil.copytree(tree.ROOT / name, folder / name, dirs_exist_ok=True)
     shutil.copy(tree.ROOT / "Makefile", folder)
-    (folder / program).write_text(f"#!/bin/sh\necho {output}\n")
-    (folder / program).chmod(0o755)
+    for program, output in programs.items():
+        (folder / program).write_text(f"#!/bin/sh\necho '{output}'\n")
+        (folder / program).chmod(0o755)
     variables = {"PATH": f"{folder}:{os.environ['PATH']}", "PIP_NO_INDEX": "1"}
-    command = ["make", "prerequisites", f"PYTHON={sys.executable.replace('$', '$$')}"]
+    command = ["make", "prerequisites", f"PYTHON={sys.executable.replace('$', '$$')}", *arguments]
     return subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True)
 
 
-def test_a_usable_rust_is_kept(tmp_path):
-    done = check_offline(tmp_path, "cargo", "cargo 1.88.0")
-    assert (done.returncode, done.stdout) == (0, "")
+def test_the_pinned_rust_is_kept(tmp_path):
+    pins = tomllib.loads(tree.text_of("requirements/rust.toml"))
+    done = check_offline(tmp_path, cargo=f"cargo {pins['version']}", rustc=pins["rustc"])
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
     assert not (tmp_path / ".venv").exists()
 
 
+def test_a_toolchain_that_the_user_names_is_kept(tmp_path):
+    done = check_offline(tmp_path, "RUSTUP_TOOLCHAIN=1.88", **OLDEST)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="no Rust is pinned for this processor")
+def test_another_rust_is_used_after_one_attempt_to_download_the_pinned(tmp_path):
+    first, second = (check_offline(tmp_path, **OLDEST) for _ in range(2))
+    assert first.returncode == 0
+    assert "Going on with the installed cargo 1.88.0" in first.stderr
+    assert (second.returncode, second.stdout, second.stderr) == (0, "", "")
+
+
 def test_a_failed_download_was_announced_and_ends_with_the_advice_on_rustup(tmp_path):
-    done = check_offline(tmp_path, "cargo", "cargo 1.87.0")
+    done = check_offline(tmp_path, cargo="cargo 1.87.0")
     assert done.returncode == 2
     cause = "free-threaded" if IS_FREE_THREADED else "MB from conda-forge"
     assert cause in done.stdout + done.stderr or "No Rust toolchain is pinned" in done.stderr
@@ -120,7 +139,7 @@ def test_a_failed_download_was_announced_and_ends_with_the_advice_on_rustup(tmp_
 
 
 def test_make_refuses_macos_with_the_manuals_container_commands(tmp_path):
-    assert build_backend.REFUSAL in check_offline(tmp_path, "uname", "Darwin").stderr
+    assert build_backend.REFUSAL in check_offline(tmp_path, uname="Darwin").stderr
     for command in build_backend.REFUSAL.splitlines()[1:]:
         assert command.strip() in tree.text_of("docs/install.md")
 
