@@ -19,7 +19,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from comparisons import commands
 from comparisons.contenders import published, tables
@@ -149,10 +149,8 @@ def ratios(record: Path) -> str:
     comparison = records.read(record)
     show = commands.for_make(f"python -m comparisons.contenders --show {record}")
     hint = f"`{show}` prints every cell, with latencies and CPU time."
-    guided = _guided_cells(comparison)
-    current = tables.samples_of({"cells": comparison["cells"], "cells_before": guided})
-    builds = tables.ratios(current, ("profile-guided", "plain build")) if guided else ""
-    parts = [published.transports(current), builds, f"{_origin_of_contenders(comparison)} {hint}"]
+    table = published.transports(tables.samples_of(comparison | {"cells_before": []}))
+    parts = [table, f"{_origin_of_contenders(comparison)} {hint}"]
     return _paragraphs("ratios", record, parts)
 
 
@@ -173,17 +171,6 @@ def _sections_of_contenders(record: Path, comparison: records.Record) -> list[tu
     ]
     speed = readme.speed(comparison, f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART})", COMPARISONS)
     return [*((COMPARISONS, text) for text in texts), (README, _paragraphs("speed", record, speed))]
-
-
-def _guided_cells(comparison: records.Record) -> list[dict[str, Any]]:
-    """Return the cells of a `--before` checkout that is a profile-guided build of the same code."""
-    environment = comparison["environment"]
-    for number, build in enumerate(comparison.get("builds_before", [])):
-        if not build or build["built_with"].get("pgo") != "yes":
-            continue
-        if all(build.get(key) == environment[key] for key in ("commit", "commit_is_dirty")):
-            return [cell for cell in comparison["cells_before"] if cell["checkout"] == number]
-    return []
 
 
 def sections(record: Path) -> list[tuple[Path, str]]:

@@ -141,9 +141,9 @@ def test_the_flags_of_the_user_and_of_the_project_are_kept(name, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("table", ["build", "target.{}"])
 def test_the_flags_in_the_users_configuration_are_kept(table, checkout, monkeypatch):
-    (checkout / "config.toml").write_text(f'[{table.format(host())}]\nrustflags = "--cfg mine"')
+    (checkout / "config.toml").write_text(f'[{table.format(host())}]\nrustflags = ["-g"]')
     monkeypatch.setenv("CARGO_HOME", str(checkout))
-    assert "mine" in flags()
+    assert "-g" in flags()
 
 
 @pytest.mark.slow

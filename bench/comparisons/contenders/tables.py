@@ -254,11 +254,8 @@ def _checkouts(samples: Samples) -> dict[int, str]:
     return {number: f"before {number + 1}" for number in numbers}
 
 
-def ratios(samples: Samples, titles: Sequence[str] = ()) -> str:
-    """Tabulate ztransport's ratios to its baselines, for the `--before` checkouts too.
-
-    `titles` replace the default ones of the builds' columns.
-    """
+def ratios(samples: Samples) -> str:
+    """Tabulate ztransport's ratios to its baselines, for the `--before` checkouts too."""
     checkouts = _checkouts(samples)
 
     def samples_by_build(cell: Cell) -> list[list[Sample]]:
@@ -280,7 +277,7 @@ def ratios(samples: Samples, titles: Sequence[str] = ()) -> str:
     if (idle := Cell(TRIO, works.KEEPALIVE)) in samples:
         shares = map(percent, samples_by_build(idle))
         rows.append(["10,000 idle connections, server's CPU time", "one core", *shares])
-    titles = titles or [*checkouts.values(), "now" if checkouts else "ratio"]
+    titles = [*checkouts.values(), "now" if checkouts else "ratio"]
     return markdown.table(["work", "divided by", *titles], rows) if rows else ""
 
 
