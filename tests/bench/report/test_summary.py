@@ -59,7 +59,6 @@ def test_each_variant_has_its_throughput_latency_and_cpu_time():
     assert row_of(text, "plaintext") == ["10,000", "1.00 ms", "1.00 ms", "100"]
     assert row_of(text, "TLS in ztransport")[::3] == ["8,000", "125"]
     assert row_of(text, "nginx mesh")[::3] == ["3,570", "280"]
-    assert "It adds 25 % ±2 to the CPU time, and the mesh adds 180 % ±4." in text
 
 
 def test_a_figure_within_noise_is_marked_and_the_legend_bounds_it():

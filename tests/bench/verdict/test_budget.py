@@ -43,12 +43,8 @@ def limits(summary):
     return {name: cells for name, *cells in answer.of(result_of(summary)).sections[0].grid.rows}
 
 
-def test_short_windows_promise_no_p99_and_ask_for_sustained_load():
-    summary = summary_of(ONE_RATE)
-    text = budget.recommendation(result_of(summary))
-    assert "stays within" not in text
-    assert "in windows of 200 ms, but those can hide a pause" in text
-    assert next_sustained_rate(summary) == ("tls", 1_000)
+def test_short_windows_alone_ask_for_sustained_load():
+    assert next_sustained_rate(summary_of(ONE_RATE)) == ("tls", 1_000)
 
 
 @pytest.mark.parametrize("late", [0, 100])

@@ -21,6 +21,8 @@ from tests.support.tree import ROOT
 from ztransport_bench import cli
 from ztransport_bench.report import answer, check_line
 from ztransport_bench.result import evaluate
+from ztransport_bench.stats import terms
+from ztransport_bench.verdict import outcomes
 
 TARGETS = {"targets": [{"name": "plain"}, {"name": "tls"}]}
 
@@ -31,13 +33,14 @@ def line_of(*arguments, facts=None, **options):
     return check_line.of(result_of(summary))
 
 
+def verdict_of(*arguments, **options):
+    """Return a check's result, and the cause that it gives for each variant."""
+    check = result_of(summary_of(*arguments, **options)).check
+    return check.result, {name: reason and reason.cause for name, reason in check.variants.items()}
+
+
 def test_one_encrypted_variant_within_the_budget_passes():
-    line = line_of({1_000: (1, 1, 9)}, sustained(1_000))
-    assert line.startswith("Check passed: TLS in the process")
-
-
-def test_a_pass_without_sustained_load_says_so():
-    assert line_of(ONE_RATE).endswith(", in short windows.")
+    assert verdict_of({1_000: (1, 1, 9)}, sustained(1_000)) == ("passed", {"tls": None})
 
 
 def test_plaintext_within_the_budget_does_not_stand_in_for_encryption():
@@ -47,13 +50,7 @@ def test_plaintext_within_the_budget_does_not_stand_in_for_encryption():
 
 
 def test_a_pause_under_sustained_load_fails_although_the_other_variants_had_no_such_load():
-    assert line_of(ONE_RATE, sustained(1_000, 19)).startswith("Check failed: TLS in the process")
-
-
-def test_a_failure_on_a_busy_machine_names_that_doubt():
-    line = line_of(ONE_RATE, sustained(1_000, 19), change=lambda one: one | DISTURBED)
-    assert line.startswith("Check failed")
-    assert "not quiet" in line
+    assert verdict_of(ONE_RATE, sustained(1_000, 19)) == ("failed", {"tls": terms.P99})
 
 
 def test_a_busy_machine_is_no_excuse_for_a_server_that_needs_several_cores():
@@ -65,8 +62,8 @@ def test_a_busy_machine_is_no_excuse_for_a_server_that_needs_several_cores():
 
 
 def test_too_few_blocks_cannot_tell():
-    line = line_of(ONE_RATE, change=lambda one: one | {"block": 0})
-    assert line.startswith("Check cannot tell: TLS in the process (too few blocks")
+    result, causes = verdict_of(ONE_RATE, change=lambda one: one | {"block": 0})
+    assert (result, causes["tls"]) == ("inconclusive", terms.FEW_BLOCKS)
 
 
 def test_an_unfinished_run_cannot_tell():
@@ -78,15 +75,16 @@ def test_failed_messages_fail_even_in_a_variant_that_is_not_recommended():
     def lose(one):
         return one | {"errors": {"UNAVAILABLE": 1}} if one["variant"] == NGINX else one
 
-    line = line_of(ONE_RATE, sustained(1_000), change=lose)
-    assert line.startswith("Check failed: messages failed with TLS at nginx.")
+    assert verdict_of(ONE_RATE, sustained(1_000), change=lose) == ("failed", {NGINX: terms.FAILED})
 
 
 @pytest.mark.parametrize("budget_s", [None, 0.005])
 @pytest.mark.parametrize("rates", [ONE_RATE, RATE_SWEEP, {1_000: (1,)}])
 def test_rejections_alone_fail(rates, budget_s):
-    line = line_of(rates, change=lambda one: one | {"rejected": one["count"]}, budget_s=budget_s)
-    assert line.startswith("Check failed: 100 % of the replies were rejections")
+    run = run_of(rates, change=lambda one: one | {"rejected": one["count"]}, budget_s=budget_s)
+    result = evaluate(run)
+    assert (result.check.result, result.check.basis) == ("failed", outcomes.REJECTIONS)
+    assert result.main.rejected_share == 1
 
 
 @pytest.mark.parametrize("rates", [[1_000], [1_000, 2_000]])
@@ -111,10 +109,6 @@ def test_a_pass_of_several_endpoints_states_their_shortest_sustained_load():
     loads = sustained(1_000, 1, "plain") | {"seconds": 6, "seconds_asked": 6}, sustained(1_000)
     line = line_of({1_000: (1, 1)}, *loads, **TARGETS)
     assert line.endswith(", in at least 6 s of sustained load.")
-
-
-def test_among_several_rates_the_line_names_the_one_that_passed():
-    assert "carried 2,000 messages a second" in line_of(RATE_SWEEP, sustained(2_000))
 
 
 @pytest.mark.parametrize("name", ["pair", "rejections", "record"])

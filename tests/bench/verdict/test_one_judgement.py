@@ -32,8 +32,6 @@ from ztransport_bench.verdict.decision import decide
 
 pytestmark = pytest.mark.slow
 
-pytestmark = pytest.mark.slow
-
 NAMES = ("plain", "tls", "mtls", "proxy-tls:nginx")
 KINDS = ("closed loop", "one rate", "listed rates", "staircase", "targets")
 RATES = (500, 1_000, 2_000, 3_000, 4_000, 6_000, 8_000, 16_000, 60_000)
