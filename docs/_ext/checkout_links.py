@@ -8,7 +8,9 @@ from sphinx.application import Sphinx
 INCLUDED = re.compile(r"\]\(((?:\.\./)*)\.\./(CHANGELOG|SECURITY)\.md")
 """A link to a file at the root, which a page of the site includes."""
 
-OUTSIDE = re.compile(r"\]\(((?:\.\./)+(?:bench|examples)/[^\s)]+\.md)\)")
+OUTSIDE = re.compile(
+    r"\]\(((?:\.\./)+(?:bench|examples|tests)/[^\s)]+\.md)(?:#[^\s)]+)?\)"
+)
 """A link to a Markdown file that is not part of the site."""
 
 ANCHORED = re.compile(r"\]\(([\w./-]+)\.md(#[^\s)]+)\)")
