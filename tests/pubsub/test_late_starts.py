@@ -1,6 +1,6 @@
 """A subscriber that reaches its broker late gets what was queued meanwhile, or a gap."""
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -110,6 +110,28 @@ async def test_a_slow_start_that_is_known_to_miss_nothing_reports_no_gap(partiti
             clock.now = 3
             link.restore()
     assert seen == [b"first"]
+
+
+@pytest.mark.parametrize(("called_at", "gaps"), [(0, [None]), (0.001, [])])
+@pytest.mark.parametrize("cause", ["retention", "a slower subscriber"])
+async def test_a_late_start_before_the_newest_acknowledgement_reports_its_gap_too(
+    cause, called_at, gaps, clock
+):
+    topics = Topics(None, retention=2 if cause == "retention" else 0)
+    async with (
+        roles.broker(topics) as broker,
+        linked(broker.node.address) as link,
+        roles.client(link.address) as peer,
+    ):
+        queue = read_by_another(topics, b"first")
+        link.stall()
+        clock.now = called_at
+        with nullcontext() if cause == "retention" else queue.subscribe("slow"):
+            async with starting(peer, 0) as seen:
+                clock.now = 3
+                read_by_another(topics, b"last")
+                link.restore()
+    assert seen == [*gaps, b"last"]
 
 
 @both_kinds

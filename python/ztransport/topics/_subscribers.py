@@ -112,7 +112,11 @@ class Subscribers(Holds):
         connected = (max(self.log.begin, cursor.offset) for cursor in self.cursors if cursor.name)
         cursor = self._start_at(key, max(mark, min([start, *connected])))
         cursor.replayed = max(0, self.consumed - cursor.offset)
-        cursor.age = self._age_of(self._consumed_at if cursor.offset == self.consumed else 0)
+        if cursor.offset == self.consumed:
+            cursor.age = self._age_of(self._consumed_at)
+        elif max(mark, self.log.origin) < cursor.offset < self.consumed:
+            # If the last skipped message is deleted, its successor's time is an upper bound.
+            cursor.age = self._age_of(self.log.time_at(max(self.log.begin, cursor.offset - 1)))
         return cursor
 
     def _first_recent(self) -> int:
