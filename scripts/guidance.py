@@ -130,7 +130,9 @@ def configured_flags(folder: Path, target: str) -> list[str]:
     """Return the flags of rustc in the config.toml of a folder."""
     config = read_toml(folder / "config.toml")
     tables = config.get("target", {}).get(target, {}), config.get("build", {})
-    flags = next((table["rustflags"] for table in tables if "rustflags" in table), [])
+    flags: str | list[str] = next(
+        (table["rustflags"] for table in tables if "rustflags" in table), []
+    )
     return flags.split() if isinstance(flags, str) else flags
 
 
