@@ -106,7 +106,7 @@ async def test_readers_of_streams_share_a_callback_and_a_cancelled_one_loses_not
         readers[30].cancel()  # It has been woken, and waits in the batch.
         return payload
 
-    async with pair(backend) as (server, peer):
+    async with pair(backend, drain_timeout=0) as (server, peer):
         server.handle_stream("feed", serve)
         streams = [await peer.open_stream("feed", bytes([number])) for number in range(50)]
         readers = [asyncio.create_task(read(stream)) for stream in streams]
