@@ -15,12 +15,13 @@ import pytest
 
 import ztransport_bench
 from tests.support.waiting import block_until
+from ztransport_bench.host import tls_settings
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.processes import is_ending
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.planning import profile_of
 from ztransport_bench.plan.settings import Settings
-from ztransport_bench.servers import command_keeper
+from ztransport_bench.servers import command_keeper, first_clients
 from ztransport_bench.testbed import command_server
 from ztransport_bench.testbed.hosts import Hosts
 from ztransport_bench.testbed.load_generator import Asked
@@ -111,10 +112,10 @@ def begun(name, work, **options):
 
 
 @contextlib.contextmanager
-def keeper_of(command, port):
+def keeper_of(command, port, *pems):
     words = [sys.executable, "-m", command_keeper.__name__, ".", "127.0.0.1", str(port), "60"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([*words, command], text=True, **pipes) as keeper:
+    with subprocess.Popen([*words, command, *pems], text=True, **pipes) as keeper:
         yield keeper
 
 
@@ -252,3 +253,33 @@ def test_a_client_that_ignores_its_target_is_refused():
         target = f"a=tcp://127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(BenchError, match="never reach the server: dial server.host"):
             ztransport_bench.measure(target=target, client="load:elsewhere", rate=200)
+
+
+COUNTING = """
+import socket, ssl, sys
+
+listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
+if sys.argv[2:]:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*sys.argv[2:4])
+    tls.load_verify_locations(sys.argv[4])
+    tls.verify_mode = ssl.CERT_REQUIRED
+    listener = tls.wrap_socket(listener, server_side=True, suppress_ragged_eofs=False)
+while True:
+    with listener.accept()[0] as connection, open("clients", "a") as clients:
+        print(connection.recv(1), file=clients)
+"""
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_clients_have_come_and_gone_without_harm_when_a_server_is_ready(has_tls, tmp_path):
+    Path("counting.py").write_text(COUNTING)
+    files = tls_settings.issue(tmp_path)
+    pems = [str(files.chain_path), str(files.key_path)] if has_tls else []
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    arguments = shlex.join([*pems, str(files.trust_path)] if has_tls else [])
+    with keeper_of(f"{PYTHON} counting.py {port} {arguments}", port, *pems) as keeper:
+        assert "address" in keeper.stdout.readline()
+        clients, expected = Path("clients"), "b''\n" * first_clients.CLIENTS
+        block_until(lambda: clients.exists() and clients.read_text() == expected)
