@@ -133,8 +133,10 @@ class Holds:
 
     def make_way_for_name(self) -> None:
         """Bound the absent names. Raises `Overloaded` rather than forget one that is held."""
+        if len(self.names) < (limit := self.rules.subscriptions_max):
+            return
         away = [name for name in self.names.values() if not name.streams]
-        if len(away) < (limit := self.rules.subscriptions_max):
+        if len(away) < limit:
             return
         absent = self.absent()
         if len(absent) >= limit and not self._give_up_idle(absent, "subscriptions_max"):

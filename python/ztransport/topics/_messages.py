@@ -16,6 +16,7 @@ from ztransport._broker import wire
 from ztransport.topics._store import Batch, Head, State, Store
 
 _BATCH_BYTES: Final = 1 << 20
+_BATCH_MESSAGES: Final = 2048  # `total_at` adds up part of a batch.
 _STORED: Final = ("number", "siblings", "origin", "begin", "begin_total", "end")
 
 _logger = logging.getLogger("ztransport.broker")
@@ -98,10 +99,12 @@ class Messages:
     def take_batches(self, now: float) -> list[Batch]:
         """Remove the pending messages, and return them in batches of at most about 1 MiB."""
         messages, self.pending = self.pending, []
-        if (size := self.next_total - self.end_total) <= _BATCH_BYTES:
+        size = self.next_total - self.end_total
+        if size <= _BATCH_BYTES and len(messages) <= _BATCH_MESSAGES:
             return [(self.next, now, self.next_total, self.key, messages)]
         batches: list[Batch] = []
-        end, total, step = self.end, self.end_total, max(1, len(messages) * _BATCH_BYTES // size)
+        end, total = self.end, self.end_total
+        step = max(1, min(_BATCH_MESSAGES, len(messages) * _BATCH_BYTES // max(1, size)))
         for start in range(0, len(messages), step):
             part = messages[start : start + step]
             end, total = end + len(part), total + sum(map(len, part))

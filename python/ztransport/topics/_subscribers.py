@@ -109,8 +109,10 @@ class Subscribers(Holds):
         # Declarations say who needs a topic's past.
         start = self.consumed if self.log.topic.declared else self._first_recent()
         # A pod with a new name takes over the backlog of one that still runs.
-        connected = (max(self.log.begin, cursor.offset) for cursor in self.cursors if cursor.name)
-        cursor = self._start_at(key, max(mark, min([start, *connected])))
+        if start > self.log.begin:
+            connected = (max(self.log.begin, each.offset) for each in self.cursors if each.name)
+            start = min([start, *connected])
+        cursor = self._start_at(key, max(mark, start))
         cursor.replayed = max(0, self.consumed - cursor.offset)
         if cursor.offset == self.consumed:
             cursor.age = self._age_of(self._consumed_at)
