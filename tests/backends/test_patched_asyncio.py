@@ -1,13 +1,11 @@
 """Nodes in an asyncio that a library has changed."""
 
 import asyncio
-import subprocess
-import sys
 
 import pytest
 
 import ztransport as zt
-from tests.support.backends import HANG_SECONDS, AsyncioBackend, open_node, pair
+from tests.support.backends import AsyncioBackend, open_node, pair
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -92,17 +90,3 @@ async def test_a_loop_that_hides_its_current_task_gets_one_clear_error(monkeypat
                 async with open_node(AsyncioBackend()):
                     pass
     assert not caplog.text
-
-
-WITHOUT_THE_C_MODULE = """
-import sys
-sys.modules["_asyncio"] = None
-import asyncio
-from ztransport._backends.batching import resumer_for
-assert resumer_for(asyncio.new_event_loop()) is None
-"""
-
-
-@pytest.mark.slow
-async def test_tasks_get_real_futures_without_asyncios_c_module():
-    subprocess.run([sys.executable, "-c", WITHOUT_THE_C_MODULE], timeout=HANG_SECONDS, check=True)  # noqa: ASYNC221

@@ -273,7 +273,7 @@ impl Tally {
     /// Return a waiter for the decision, the failure of a request, or `notify`.
     fn wait(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
         let engine = self.router.get().engine.bind(py);
-        let waiter = Waiter::new(engine, engine.get().backend().light_sleeper(py)?)?;
+        let waiter = Waiter::new(engine, engine.get().backend().sleeper(py)?)?;
         let token = engine.get().with(py, |core| core.park(&waiter))?;
         self.slots.lock().caller = Some(token);
         Ok(waiter.unbind())

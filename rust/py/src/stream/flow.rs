@@ -17,7 +17,6 @@ use crate::faults::{self, Fault};
 use crate::handlers::message::report_failure;
 use crate::handlers::workers::{JobKey, StreamJob};
 use crate::runtime::Key;
-use crate::runtime::backend::NewSleeper;
 use crate::runtime::core::{Engine, Waiter};
 use crate::stream::state::{Check, State, StreamCore, StreamError};
 use crate::stream::table;
@@ -108,11 +107,9 @@ impl StreamCore {
     pub(crate) fn park(
         &self,
         py: Python<'_>,
-        sleeper: NewSleeper,
         note: impl FnOnce(&mut State, u64),
     ) -> PyResult<Py<Waiter>> {
-        let engine = self.peer_handle().engine.bind(py);
-        Engine::park_on(engine, sleeper, |_, token| {
+        Engine::park(self.peer_handle().engine.bind(py), |_, token| {
             note(&mut self.state.lock(), token);
         })
     }

@@ -31,7 +31,6 @@ use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::peer::ticket::Ticket;
 use crate::routing::node::NodeEntry;
-use crate::runtime::backend::Backend;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::notifier::Notifier;
@@ -616,8 +615,7 @@ impl StreamCore {
             .map(|sink| PyWeakrefReference::new(sink))
             .transpose()?
             .map(Bound::unbind);
-        // One turn often wakes the readers of many streams, which light futures resume in a batch.
-        self.park(py, Backend::light_sleeper, |state, token| {
+        self.park(py, |state, token| {
             (state.reader, state.sink) = (Some(token), sink);
             if let Some(target) = &mut state.target {
                 target.reader.get_or_insert(token);
@@ -666,7 +664,7 @@ impl StreamCore {
         match failure {
             Some(error) => Err(self.raised(py, &error)),
             None => self
-                .park(py, Backend::sleeper, |state, token| {
+                .park(py, |state, token| {
                     state.acknowledgements.insert((count, token));
                 })
                 .map(Some),
@@ -689,9 +687,7 @@ impl StreamCore {
             };
             state.acknowledgements.insert((count, token));
         };
-        is_pending
-            .then(|| self.park(py, Backend::sleeper, enlist))
-            .transpose()
+        is_pending.then(|| self.park(py, enlist)).transpose()
     }
 
     /// Closes the stream normally. If this side is finished, the stream stays open until the peer
