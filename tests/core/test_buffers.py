@@ -15,7 +15,7 @@ import pytest
 import ztransport as zt
 from tests.support.backends import AsyncioBackend, TrioBackend, every_backend, open_node, pair
 from tests.support.blocking import connected
-from ztransport import _buffers
+from ztransport._base import buffers
 from ztransport._core import parts as _parts
 
 MATRIX = np.arange(12.0).reshape(3, 4)
@@ -201,7 +201,7 @@ async def test_payloads_are_sent_as_they_were_yielded(source):
         lambda item: type("Queue", (collections.deque,), {})([item]),
     ],
 )
-@pytest.mark.parametrize("listed", [_buffers.listed, _parts.listed])
+@pytest.mark.parametrize("listed", [buffers.listed, _parts.listed])
 def test_buffers_that_a_container_holds_are_not_copied(hold, listed):
     (item,) = listed(hold(MATRIX))
     assert item is MATRIX

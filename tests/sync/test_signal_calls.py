@@ -11,7 +11,8 @@ import pytest
 import ztransport.sync as zt
 from tests.support.blocking import connected
 from tests.support.waiting import HANG_SECONDS
-from ztransport import _buffers, _errors
+from ztransport import _errors
+from ztransport._base import buffers
 
 
 class Sized(array.array):
@@ -22,7 +23,7 @@ class Sized(array.array):
 FLOATS = array.array("d", [1.5, 2.5])
 METADATA = UserDict(unit=FLOATS)
 
-CONVERTERS = {_buffers.byte_buffer.__code__, UserDict.__getitem__.__code__, Sized.__len__.__code__}
+CONVERTERS = {buffers.byte_buffer.__code__, UserDict.__getitem__.__code__, Sized.__len__.__code__}
 CONSTRUCTOR = _errors.Error.__init__.__code__
 
 
@@ -100,7 +101,7 @@ def test_a_request_succeeds_while_an_argument_is_converted_or_an_error_created(n
 
 def test_a_call_that_interrupts_a_conversion_may_convert_its_own_arguments():
     def interrupt(frame, event, _):
-        if event == "call" and frame.f_code is _buffers.byte_buffer.__code__:
+        if event == "call" and frame.f_code is buffers.byte_buffer.__code__:
             peer.send("echo", FLOATS)
             with zt.timeout(HANG_SECONDS):
                 replies.append(next(echoes).payload)

@@ -4,7 +4,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
-from ztransport._buffers import is_buffer
+from ztransport._base.buffers import is_buffer
 
 
 class _BufferType(type):

@@ -9,8 +9,8 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias, TypeVar
 
+from ztransport._base.buffers import is_buffer
 from ztransport._base.types import Buffer, Payload
-from ztransport._buffers import is_buffer
 from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError, calls_handlers
 from ztransport._ztransport import Message

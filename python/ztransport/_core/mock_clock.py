@@ -9,7 +9,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from ztransport._backends import base
-from ztransport._buffers import listed
+from ztransport._base.buffers import listed
 from ztransport._core.peer import Peer
 from ztransport._errors import DeadlineExceeded, Error
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds

@@ -10,9 +10,9 @@ from types import TracebackType
 from typing import Any, ClassVar, Self, TypeAlias
 
 from ztransport._backends import base
+from ztransport._base.buffers import CONTAINERS, listed
 from ztransport._base.public import public
 from ztransport._base.types import Metadata, Payload
-from ztransport._buffers import CONTAINERS, listed
 from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error, calls_handlers

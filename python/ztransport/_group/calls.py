@@ -6,7 +6,7 @@ import math
 import random
 from typing import TYPE_CHECKING, Final
 
-from ztransport._buffers import checked_view, snapshot
+from ztransport._base.buffers import checked_view, snapshot
 from ztransport._errors import (
     Closed,
     ConnectionLost,

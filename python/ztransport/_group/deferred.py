@@ -12,7 +12,7 @@ import itertools
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ztransport._buffers import checked_view
+from ztransport._base.buffers import checked_view
 from ztransport._errors import Closed, ConfigurationError, Error, Overloaded
 from ztransport._group.calls import abandon, ask, begin
 

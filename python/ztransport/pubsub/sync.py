@@ -21,7 +21,7 @@ from time import monotonic
 from typing import Any, Literal
 
 import ztransport.sync as zt
-from ztransport._buffers import snapshot
+from ztransport._base.buffers import snapshot
 from ztransport.config import check_seconds
 from ztransport.pubsub import _client
 from ztransport.pubsub._blocking import Subscriber

@@ -9,9 +9,9 @@ from types import BuiltinMethodType
 from typing import Any
 
 import ztransport as awaited
+from ztransport._base.buffers import listed
 from ztransport._base.public import public
 from ztransport._base.types import Metadata, Payload
-from ztransport._buffers import listed
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import Error
 from ztransport._tls.settings import Identity, TLSSession

@@ -18,8 +18,8 @@ from contextlib import nullcontext, suppress
 from typing import Any, Final, Self, TypeVar, overload
 
 import ztransport as awaited
+from ztransport._base.buffers import listed
 from ztransport._base.types import Metadata, Payload
-from ztransport._buffers import listed
 from ztransport._core import parts as _parts
 from ztransport._core.parts import PARTS_BYTES_MAX, Unit
 from ztransport._errors import Closed, DeadlineExceeded, Error, LimitExceeded, WouldBlock

@@ -17,10 +17,10 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanKind, Tracer, TracerProvider
 
 import ztransport
+from ztransport._base.buffers import is_buffer
 from ztransport._base.public import public
 from ztransport._base.types import Metadata, Payload
 from ztransport._broker import lane_wire
-from ztransport._buffers import is_buffer
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
 from ztransport._core.peer import InSpan, Peer

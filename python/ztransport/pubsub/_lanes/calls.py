@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from ztransport import DeadlineExceeded, Error, NoHandler, Overloaded, Peer, ShuttingDown
 from ztransport._backends import base
+from ztransport._base.buffers import snapshot
 from ztransport._broker import lane_wire, refusals
-from ztransport._buffers import snapshot
 from ztransport._core.sending import before_failing
 from ztransport._group.errors import detached
 from ztransport._ztransport import Notifier, Waiter

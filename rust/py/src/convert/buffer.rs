@@ -51,7 +51,7 @@ fn as_bytes<'py>(object: &Bound<'py, PyAny>, key: Option<&str>) -> PyResult<Boun
         || "messages must be".to_owned(),
         |key| format!("metadata[{key:?}] must be"),
     );
-    py.import(intern!(py, "ztransport._buffers"))?
+    py.import(intern!(py, "ztransport._base.buffers"))?
         .call_method1(intern!(py, "byte_buffer"), (object, what))
 }
 

@@ -31,7 +31,7 @@ pub use status::MemberStatus;
 pub(crate) use thread::Runner;
 
 /// The reserved subject for gossip datagrams that travel over connections instead of UDP.
-/// Python's `_log.py` has the same constant.
+/// Python's `_base/log.py` has the same constant.
 pub const GOSSIP_SUBJECT: &str = "zt/gossip";
 /// The maximum number of datagrams from connections queued for the gossip thread. Further ones are
 /// dropped.

@@ -1,6 +1,6 @@
 //! The classes of gossip's messages, which Rust builds and reads without running Python code.
 //!
-//! They only store their fields: `ztransport._native_dataclass` makes them dataclasses. A field
+//! They only store their fields: `ztransport._base.native_dataclass` makes them dataclasses. A field
 //! holds any object, as that of a dataclass does, and is checked when the message is encoded.
 
 use std::sync::OnceLock;
