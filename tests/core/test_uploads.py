@@ -149,9 +149,14 @@ async def test_waiting_for_only_some_acknowledgements_confirms_no_upload():
 
 @pytest.mark.parametrize("end", ["read", "wait", "reset", "close"])
 async def test_a_block_that_has_looked_for_the_outcome_or_given_up_ends_normally(end):
-    async with served(ignore) as peer, peer.open_stream(SUBJECT) as stream:
+    async def give_up():  # A timer could expire before the wait has begun.
+        await trio.testing.wait_all_tasks_blocked()
+        scope.cancel()
+
+    async with served(ignore) as peer, peer.open_stream(SUBJECT) as stream, TRIO.tasks() as tasks:
         await stream.send(b"query")
-        with trio.move_on_after(0.01):
+        with trio.CancelScope() as scope:
+            tasks.start(give_up)
             if end == "read":
                 await anext(stream)
             elif end == "wait":
