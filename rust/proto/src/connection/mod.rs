@@ -92,7 +92,8 @@ pub struct Connection {
     /// The bytes that the peer's requests and messages occupy in our connection budget.
     held_locally: Held,
     reports: Reports,
-    relays: relay::Relays,
+    /// `None` until a stream is forwarded, which keeps most connections small.
+    relays: Option<Box<relay::Relays>>,
     /// The rate limit for streams that the peer resets before the application could serve them.
     resets: Overhead,
     liveness: Liveness,
@@ -153,7 +154,7 @@ impl Connection {
             held_by_peer: Held::default(),
             held_locally: Held::default(),
             reports: Reports::default(),
-            relays: relay::Relays::default(),
+            relays: None,
             overhead: Overhead::new(limits.overhead_burst, limits.overhead_per_second, now),
             resets: Overhead::new(
                 limits.overhead_burst.saturating_add(limits.streams_max),

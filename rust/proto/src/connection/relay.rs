@@ -57,8 +57,9 @@ impl Connection {
     pub fn watch_source(&mut self, id: u64) -> Option<SenderWait> {
         let window = self.settings.limits.stream_window();
         let stream = self.streams.get_mut(id).filter(|it| !it.peer_ended)?;
-        self.relays.sources.insert(id);
-        if self.relays.blocked.remove(&id) || self.reports.peer_is_blocked {
+        let relays = self.relays.get_or_insert_default();
+        relays.sources.insert(id);
+        if relays.blocked.remove(&id) || self.reports.peer_is_blocked {
             Some(SenderWait::Blocked)
         } else if stream.received.peer_expects_credit(window) {
             Some(SenderWait::Possible)
@@ -73,37 +74,43 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(id) else {
             return;
         };
-        self.relays.sinks.insert(id);
+        let relays = self.relays.get_or_insert_default();
+        relays.sinks.insert(id);
         let must_ask = match wait {
             SenderWait::None => false,
             SenderWait::Possible => stream.sent.must_send_blocked(window),
             SenderWait::Blocked => true,
         };
         if must_ask {
-            self.relays.asking.insert(id);
+            relays.asking.insert(id);
             self.send_blocked();
         }
     }
 
     /// Emits the events of the watched sources, after the peer's BLOCKED.
     pub(super) fn notify_sources(&mut self, events: &mut Vec<Event>) {
-        while let Some(id) = self.relays.sources.pop_first() {
-            self.relays.blocked.insert(id);
+        let Some(relays) = &mut self.relays else {
+            return;
+        };
+        while let Some(id) = relays.sources.pop_first() {
+            relays.blocked.insert(id);
             events.push(Event::RelayChanged { id });
         }
     }
 
     /// Stops watching a source, and returns its event if it was watched.
     pub(super) fn unwatch_source(&mut self, id: u64) -> Option<Event> {
-        self.relays.blocked.remove(&id);
-        (self.relays.sources.remove(&id)).then_some(Event::RelayChanged { id })
+        let relays = self.relays.as_mut()?;
+        relays.blocked.remove(&id);
+        (relays.sources.remove(&id)).then_some(Event::RelayChanged { id })
     }
 
     /// Stops watching a sink, and returns its event if it was watched.
     #[inline]
     pub(super) fn unwatch_sink(&mut self, id: u64) -> Option<Event> {
-        self.relays.sinks.remove(&id).then(|| {
-            self.relays.asking.remove(&id);
+        let relays = self.relays.as_mut()?;
+        relays.sinks.remove(&id).then(|| {
+            relays.asking.remove(&id);
             Event::RelayChanged { id }
         })
     }
@@ -111,7 +118,7 @@ impl Connection {
     /// Repeats BLOCKED after a CREDIT frame, if a sink has not got its credit.
     #[inline]
     pub(super) fn ask_for_sinks(&mut self) {
-        if !self.relays.asking.is_empty() {
+        if (self.relays.as_ref()).is_some_and(|relays| !relays.asking.is_empty()) {
             self.send_blocked();
         }
     }
