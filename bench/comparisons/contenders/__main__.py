@@ -9,7 +9,7 @@ import secrets
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 
 from comparisons.contenders import plan, rounds, tables
@@ -31,7 +31,7 @@ def _arguments(given: list[str]) -> argparse.Namespace:
     for flag, known, default in (
         ("--works", ALL_WORKS, plan.DEFAULT_WORKS),
         ("--only", plan.CONTENDERS, None),
-        ("--security", (TLS, PLAIN), (TLS,)),
+        ("--security", (TLS, PLAIN), None),
         ("--placements", PLACEMENTS, None),
     ):
         text = f"comma-separated, of {', '.join(known)}"
@@ -92,6 +92,15 @@ def _installed_versions(options: argparse.Namespace) -> dict[str, str]:
     return versions
 
 
+def _measurable(works: list[str], versions: Mapping[str, str]) -> Iterator[str]:
+    """Yield the workloads that this machine can measure, and report the others."""
+    for work in works:
+        if text := plan.obstacle(work, versions):
+            print(f"left out: {text}", file=sys.stderr)
+        else:
+            yield work
+
+
 def _build_of(checkout: Path) -> object:
     """Return the commit and versions of a `--before` checkout, and how its extension was built."""
     program = (
@@ -106,10 +115,11 @@ def _build_of(checkout: Path) -> object:
 def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
     seed = options.seed if options.seed is not None else secrets.randbits(32)
     versions = _installed_versions(options)
+    works = _measurable(options.works, versions)
     cells = [
         cell
-        for cell in plan.cells(versions, options.works, before=len(options.before))
-        if cell.security in options.security
+        for cell in plan.cells(versions, works, before=len(options.before))
+        if cell.security in (options.security or plan.usual_security(cell.work))
         and not (cell.is_before and plan.predates(options.before[cell.checkout], cell.work))
         and (cell.placement in options.placements if options.placements else plan.is_usual(cell))
     ]

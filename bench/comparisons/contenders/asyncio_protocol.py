@@ -15,7 +15,7 @@ from comparisons.contenders.protocol import (
     EVERY_WORK,
     ITERATED,
     WAITING,
-    WAKING,
+    WITH_WAKEUPS,
     Config,
     Sample,
     measure_calls,
@@ -305,7 +305,7 @@ async def open_client(config: Config, protocol: Callable[[], asyncio.BaseProtoco
 async def _drive(config: Config) -> Sample:
     if config.work in WAITING:
         return await _drive_batches(config)
-    if config.work in WAKING:
+    if config.work in WITH_WAKEUPS:
         return await _drive_waking(config)
     calls: Calls = await open_client(config, Calls)
     if EVERY_WORK[config.work].callers:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from comparisons.contenders.protocol import WAKE, WAKE_ASYNC, WAKE_TIMER, WITH_TASKS
+from comparisons.contenders.protocol import ECHOES, WAKE, WAKE_ASYNC, WAKE_TIMER, WITH_TASKS
 
 HEADER = struct.Struct("!IQ")
 HEADER_BYTES = HEADER.size
@@ -22,7 +22,10 @@ MESSAGES_MODE = b"m"
 EACH_MODE = b"e"
 ITERATED_MODE = b"i"
 TASK_MODES = {work: b"%d" % number for number, work in enumerate(WITH_TASKS)}
-WAKE_MODES = {WAKE: CALLS_MODE} | {work: TASK_MODES[work] for work in (WAKE_ASYNC, WAKE_TIMER)}
+WAKE_MODES = {
+    **dict.fromkeys((WAKE, *ECHOES), CALLS_MODE),
+    **{work: TASK_MODES[work] for work in (WAKE_ASYNC, WAKE_TIMER)},
+}
 """The modes for one request at a time."""
 COUNT_ID = 2**64 - 1
 MESSAGES_PER_BLOB = 64

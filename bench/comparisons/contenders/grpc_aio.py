@@ -48,14 +48,20 @@ async def _serve(config: Config, ready: Callable[[int], None]) -> None:
         "Each": grpc.stream_unary_rpc_method_handler(each),
     }
     server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler("Bench", methods)])
-    if config.key_path is None or config.chain_path is None:
-        port = server.add_insecure_port(f"{config.host}:0")
-    else:
-        pair = (Path(config.key_path).read_bytes(), Path(config.chain_path).read_bytes())  # noqa: ASYNC240
-        port = server.add_secure_port(f"{config.host}:0", grpc.ssl_server_credentials([pair]))
+    port = listen(server, config)
     await server.start()
     ready(port)
     await server.wait_for_termination()
+
+
+def listen(server: Any, config: Config) -> int:
+    """Give a server of grpcio a free port, and return it."""
+    if config.key_path is None or config.chain_path is None:
+        port: int = server.add_insecure_port(f"{config.host}:0")
+    else:
+        pair = (Path(config.key_path).read_bytes(), Path(config.chain_path).read_bytes())
+        port = server.add_secure_port(f"{config.host}:0", grpc.ssl_server_credentials([pair]))
+    return port
 
 
 def _channel(config: Config) -> Any:

@@ -12,6 +12,7 @@ import json
 import os
 import queue
 import subprocess
+import tempfile
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -25,11 +26,14 @@ import uvloop
 from comparisons.contenders import awaiting, blocking
 from comparisons.contenders.frames import Tally
 from comparisons.contenders.protocol import (
+    ALWAYS_SYNCED,
     BEHIND_LEAF,
     BLOCKING_PUBLISH,
     BLOCKING_PUBSUB,
     CONFIRMED,
     EVERY_WORK,
+    NATS_ONLY,
+    ON_DISK,
     PARTITIONED,
     PARTITIONS,
     PUBLISHING,
@@ -50,7 +54,7 @@ many messages or bytes. It then awaits the previous one, which keeps both sides 
 TIMEOUT_S = 30
 
 STORED_MESSAGES_MAX = 131_072
-"""The bound of a JetStream stream, which is the default of ztransport's queues."""
+"""The bound of a JetStream stream in memory. On disk, neither broker deletes a message."""
 
 MESSAGES_PER_ACKNOWLEDGEMENT = 256
 """A JetStream subscriber acknowledges this many messages at once, which is its cheapest way."""
@@ -85,7 +89,9 @@ def _settings(config: Config) -> list[dict[str, object]]:
         tls = {"tls": {"cert_file": config.chain_path, "key_file": config.key_path}}
         trust = {"tls": {"ca_file": config.trust_path}}
     front = {"listen": f"{config.host}:{config.port}", **tls}
-    jetstream = {"store_dir": f"{config.folder}/jetstream-{config.port}"}
+    jetstream = {"store_dir": tempfile.mkdtemp(dir=config.folder)}
+    if config.work in ALWAYS_SYNCED:
+        jetstream["sync_interval"] = "always"
     if config.work not in BEHIND_LEAF:
         return [{**front, "jetstream": jetstream}]
     link = f"{config.host}:{free_port(config)}"
@@ -178,17 +184,17 @@ async def _together(jobs: list[Job]) -> None:
 
 
 async def _drive_publishing(config: Config) -> Sample:
-    """Publish through core NATS, or with confirmations through JetStream in memory."""
+    """Publish through core NATS, or with confirmations through JetStream."""
     subscriber = _Subscriber()
     publish: Publish
     async with await _connect(config) as outgoing, await _connect(config) as incoming:
-        if config.work in (CONFIRMED, *WITH_PUBSUB, *BEHIND_LEAF):
+        if config.work in (CONFIRMED, *WITH_PUBSUB, *NATS_ONLY):
             options = {
                 "timeout": TIMEOUT_S,
                 "domain": DOMAIN if config.work in BEHIND_LEAF else None,
             }
             subject = f"{TOPIC}.*" if config.work == PARTITIONED else TOPIC
-            await _add_stream(jetstream := incoming.jetstream(**options), subject)
+            await _add_stream(config, jetstream := incoming.jetstream(**options), subject)
             await _subscribe_to_stream(jetstream, subject, subscriber.take_and_acknowledge)
             publish = partial(confirmed := outgoing.jetstream(**options).publish, TOPIC)
             if config.work == PARTITIONED:
@@ -221,14 +227,19 @@ async def _drive_blocking(config: Config) -> Sample:
     loop, inbox, subscriber = asyncio.get_running_loop(), queue.SimpleQueue[bytes](), _Subscriber()
     payload = bytes(EVERY_WORK[config.work].payload_bytes)
     async with await _connect(config) as client:
-        await _add_stream(jetstream := client.jetstream(timeout=TIMEOUT_S), TOPIC)
+        await _add_stream(config, jetstream := client.jetstream(timeout=TIMEOUT_S), TOPIC)
         if config.work == BLOCKING_PUBLISH:
             return await asyncio.to_thread(blocking.measure_calls, config, publish)
         await _subscribe_to_stream(jetstream, TOPIC, take)
         return await asyncio.to_thread(blocking.measure_calls, config, read_burst, BURST)
 
 
-async def _add_stream(jetstream: Any, subject: str) -> None:
+async def _add_stream(config: Config, jetstream: Any, subject: str) -> None:
+    if config.work in ON_DISK:
+        await jetstream.add_stream(
+            name=TOPIC, subjects=[subject], storage=nats.js.api.StorageType.FILE
+        )
+        return
     await jetstream.add_stream(
         name=TOPIC,
         subjects=[subject],

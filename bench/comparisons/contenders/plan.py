@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
-from collections.abc import Iterable, Iterator, Sequence
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib import metadata
 from itertools import chain
@@ -40,10 +42,12 @@ class Entry:
 FRAMED = frozenset(works.WORKS)
 COMMON = frozenset({works.PING, works.CALLS, works.EACH, works.BULK_64K, works.BULK_1M})
 ON_PROTOCOL = FRAMED | COMMON | {works.ITERATED, *works.WAITING, *works.WAKING}
-BLOCKING_ONLY = frozenset({*works.WITH_REPLICAS, *works.BLOCKING_PUBSUB})
-AWAITED = frozenset(works.ALL_WORKS) - {*works.BEHIND_LEAF, *BLOCKING_ONLY, *works.DATAGRAMS}
+ECHOES = frozenset(works.ECHOES)
+BLOCKING_ONLY = frozenset({*works.WITH_REPLICAS, *works.BLOCKING_PUBSUB, *works.BLOCKING_STREAMS})
+AWAITED = frozenset(works.ALL_WORKS) - {*works.NATS_ONLY, *BLOCKING_ONLY, *works.DATAGRAMS}
 TRIO_ONLY = frozenset({works.FANOUT, works.KEEPALIVE, *works.PUBLISHING})
 TRIO = "zt-trio"
+ASYNCIO = "zt-asyncio"
 UVLOOP = "zt-uvloop"
 SYNC = "zt-sync"
 CODEC = "zt-codec"
@@ -52,6 +56,9 @@ PICOWS = "picows"
 ZMQ = "pyzmq"
 NATS = "nats"
 SSL = "ssl"
+ASYNCIO_SSL = "asyncio-ssl"
+TRIO_SSL = "trio-ssl"
+GRPC_SYNC = "grpc-sync"
 AIOFASTNET = "aiofastnet"
 TRIO_TASKS = "trio-tasks"
 RPC = "aiofastnet-rpc"
@@ -60,8 +67,8 @@ _OVER_HTTP = frozenset({*works.AGAINST_HTTP, works.WAKE_ASYNC, works.WAKE_TIMER}
 _IN_SAFE_MODE = frozenset({*works.IN_BATCHES, works.WAKE_ASYNC, works.ASYNC})
 
 OURS = {
-    UVLOOP: Entry("**ztransport** on uvloop", AWAITED - TRIO_ONLY),
-    "zt-asyncio": Entry("**ztransport** on asyncio", AWAITED - TRIO_ONLY),
+    UVLOOP: Entry("**ztransport** on uvloop", AWAITED - TRIO_ONLY - ECHOES),
+    ASYNCIO: Entry("**ztransport** on asyncio", AWAITED - TRIO_ONLY),
     TRIO: Entry("**ztransport** on Trio", AWAITED),
     SYNC: Entry("**ztransport.sync**", COMMON - {works.CALLS} | BLOCKING_ONLY),
     CODEC: Entry("**ztransport.gossip**", frozenset(works.DATAGRAMS)),
@@ -76,6 +83,9 @@ PEERS = {
 }
 BASELINES = {
     SSL: Entry("blocking `ssl`", frozenset({works.PARTS})),
+    ASYNCIO_SSL: Entry("asyncio with `ssl`", ECHOES),
+    TRIO_SSL: Entry("Trio with `ssl`", ECHOES),
+    GRPC_SYNC: Entry("grpcio, blocking", frozenset(works.BLOCKING_STREAMS), "grpcio"),
     MSGSPEC: Entry("msgspec", frozenset(works.DATAGRAMS), "msgspec", helpers=("cryptography",)),
     TRIO_TASKS: Entry("Trio's streams, a task for each request", frozenset(works.WITH_TASKS)),
     RPC: Entry("aiofastnet with equal work", frozenset(works.WITH_TASKS), "aiofastnet"),
@@ -107,10 +117,11 @@ DEFAULT_WORKS = (
     works.MANY_CONTEXT,
     works.MANY_WAITS,
     *works.WITH_DATABASE,
-    *works.WAKING,
+    *works.WITH_WAKEUPS,
     works.FANOUT,
     *works.WITH_BROKER,
     *works.WITH_REPLICAS,
+    *works.BLOCKING_STREAMS,
     *works.DATAGRAMS,
     works.SPREAD,
     works.PARTS,
@@ -123,6 +134,8 @@ COMPARED_WITH = {
     works.MANY_WAITS: works.MANY,
     works.LEAF: works.GATEWAY,
     works.LEAF_SPACED: works.GATEWAY_SPACED,
+    works.SYNCED: works.DISK,
+    works.SYNCED_LONE: works.DISK_LONE,
 }
 """Maps a workload to the one that it is compared with. Their measurements must alternate in time,
 so that both see the same machine speed.
@@ -163,11 +176,33 @@ def is_usual(cell: Cell) -> bool:
     return cell.placement in (CROSS, SLEEP) or cell.work == works.SPREAD
 
 
+def usual_security(work: str) -> tuple[str, ...]:
+    """Return what a workload is measured with by default, when `--security` is not given."""
+    return (TLS, PLAIN) if work in ECHOES else (TLS,)
+
+
+def obstacle(work: str, versions: Mapping[str, str]) -> str | None:
+    """Say why this machine cannot measure a workload, and name the remedy; None if it can."""
+    if work in works.ON_DISK and _file_system(tempfile.gettempdir()) in ("tmpfs", "ramfs"):
+        return f"{work} needs a disk, but {tempfile.gettempdir()} is in memory: set TMPDIR"
+    if work in works.ALWAYS_SYNCED and NATS in versions:
+        server = versions[NATS].rpartition(" ")[2]
+        if [*map(int, re.findall(r"\d+", server))] < [2, 10]:
+            remedy = "link a newer one into the `bin` of the other systems' environment"
+            return f"{work} needs nats-server 2.10 or later, not {server}: {remedy}"
+    return None
+
+
+def _file_system(folder: str) -> str:
+    return subprocess.check_output(["stat", "-f", "-c", "%T", folder], text=True).strip()
+
+
 def scenes(chosen: Sequence[Cell]) -> list[Scene[Cell]]:
     """Group the configurations that are compared, so that their measurements can alternate."""
     groups: dict[tuple[str, str], list[Cell]] = {}
     for cell in chosen:
-        groups.setdefault((COMPARED_WITH.get(cell.work, cell.work), cell.security), []).append(cell)
+        security = TLS if cell.work in ECHOES else cell.security
+        groups.setdefault((COMPARED_WITH.get(cell.work, cell.work), security), []).append(cell)
     return [Scene(group, works.ALL_WORKS[work].window_s) for (work, _), group in groups.items()]
 
 

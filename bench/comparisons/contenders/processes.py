@@ -17,10 +17,10 @@ from comparisons.contenders.protocol import (
     EVERY_WORK,
     PING,
     THROUGH_GATEWAY,
-    WAKING,
     WITH_BROKER,
     WITH_DATABASE,
     WITH_REPLICAS,
+    WITH_WAKEUPS,
     Config,
     Sample,
     write_trust,
@@ -208,7 +208,7 @@ class Stage:
 
     def _server(self, cell: Cell, upstream_port: int = 0) -> Role:
         # Workloads share a server unless they need its database, whose socket would be one more for
-        # the others to poll. At the low rate of `WAKING`, the timers that other workloads leave
+        # the others to poll. With a wake-up for each request, timers that other workloads leave
         # behind would distort the CPU time. A broker serves only one workload, because the garbage
         # collector of nats-server would scan the messages that JetStream has kept of another.
         if cell.work in WITH_BROKER:
@@ -217,8 +217,8 @@ class Stage:
             work = WITH_DATABASE[0]
         elif cell.work in WITH_REPLICAS:
             work = WITH_REPLICAS[0]
-        elif cell.work in WAKING:
-            work = WAKING[0]
+        elif cell.work in WITH_WAKEUPS:
+            work = WITH_WAKEUPS[0]
         else:
             work = PING
         key = replace(cell, work=work)

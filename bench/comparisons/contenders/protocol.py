@@ -47,6 +47,11 @@ WAKE = "wake"
 WAKE_ASYNC = "wake-async"
 WAKE_TIMER = "wake-timer"
 WAKING = (WAKE, WAKE_ASYNC, WAKE_TIMER)
+ECHO = "echo128"
+ECHO_64K = "echo64k"
+ECHOES = (ECHO, ECHO_64K)
+"""The workloads that compare a server with itself: in plaintext, and with TLS."""
+WITH_WAKEUPS = (*WAKING, *ECHOES)
 WITH_TASKS = (*WAITING, WAKE_ASYNC, WAKE_TIMER)
 """The workloads whose rivals start a task for each request."""
 QUERY_LONE = "query1"
@@ -68,13 +73,22 @@ GATEWAY = "pubsub-gateway"
 GATEWAY_SPACED = "pubsub-gateway-spaced"
 THROUGH_GATEWAY = (GATEWAY, GATEWAY_SPACED)
 PARTITIONED = "pubsub-partitions16"
-WITH_PUBSUB = (CONFIRMED_SPACED, *THROUGH_GATEWAY, PARTITIONED)
+DISK = "pubsub-disk"
+DISK_LONE = "pubsub-disk-lone"
+WITH_PUBSUB = (CONFIRMED_SPACED, *THROUGH_GATEWAY, PARTITIONED, DISK, DISK_LONE)
+SYNCED = "pubsub-synced"
+SYNCED_LONE = "pubsub-synced-lone"
+ALWAYS_SYNCED = (SYNCED, SYNCED_LONE)
+"""The workloads of NATS alone, in which JetStream syncs before it confirms, as the broker does."""
+ON_DISK = (DISK, DISK_LONE, *ALWAYS_SYNCED)
 LEAF = "pubsub-leaf"
 LEAF_SPACED = "pubsub-leaf-spaced"
 BEHIND_LEAF = (LEAF, LEAF_SPACED)
 """The workloads of NATS alone, in which a leaf node has the place of ztransport's gateway."""
+NATS_ONLY = (*BEHIND_LEAF, *ALWAYS_SYNCED)
+ONE_AT_A_TIME = (LONE, DISK_LONE, SYNCED_LONE)
 WITH_PAUSES = (SPACED, CONFIRMED_SPACED, GATEWAY_SPACED, LEAF_SPACED)
-PUBLISHING = (STREAMED, CONFIRMED, LONE, SPACED, *WITH_PUBSUB, *BEHIND_LEAF)
+PUBLISHING = (STREAMED, CONFIRMED, LONE, SPACED, *WITH_PUBSUB, *NATS_ONLY)
 GROUP_SEND = "sync-group-send"
 SEND_MANY = "sync-send-many"
 REQUEST_ALL = "sync-request-all"
@@ -82,6 +96,10 @@ REQUEST_MANY = "sync-request-many"
 VIEW = "sync-view"
 GROUP_REQUEST = "sync-group-request"
 WITH_REPLICAS = (GROUP_SEND, SEND_MANY, REQUEST_ALL, REQUEST_MANY, VIEW, GROUP_REQUEST)
+DOWNLOAD = "sync-stream-download"
+UPLOAD = "sync-stream-upload"
+EXCHANGE = "sync-stream-exchange"
+BLOCKING_STREAMS = (DOWNLOAD, UPLOAD, EXCHANGE)
 BLOCKING_PUBLISH = "sync-publish"
 BLOCKING_SUBSCRIBE = "sync-subscribe"
 BLOCKING_PUBSUB = (BLOCKING_PUBLISH, BLOCKING_SUBSCRIBE)
@@ -147,6 +165,8 @@ ALL_WORKS = WORKS | {
     WAKE: Work(128, callers=1),
     WAKE_ASYNC: Work(128, callers=1, subject="async"),
     WAKE_TIMER: Work(128, callers=1, subject="sleeps"),
+    ECHO: Work(128, callers=1),
+    ECHO_64K: Work(65_536, callers=1),
     FANOUT: Work(128, callers=1, window_s=LONG_WINDOW_S),
     STREAMED: Work(128, callers=1, window_s=LONG_WINDOW_S),
     CONFIRMED: Work(128, callers=64, window_s=LONG_WINDOW_S),
@@ -160,7 +180,10 @@ ALL_WORKS = WORKS | {
     BLOCKING_SUBSCRIBE: Work(128, callers=1, window_s=LONG_WINDOW_S),
     LEAF: Work(128, callers=64, window_s=LONG_WINDOW_S),
     LEAF_SPACED: Work(128, callers=1),
+    **dict.fromkeys((DISK, SYNCED), Work(128, callers=64, window_s=LONG_WINDOW_S)),
+    **dict.fromkeys((DISK_LONE, SYNCED_LONE), Work(128, callers=1, window_s=LONG_WINDOW_S)),
     **dict.fromkeys(WITH_REPLICAS, Work(128, callers=1)),
+    **dict.fromkeys(BLOCKING_STREAMS, Work(128, callers=1)),
     **dict.fromkeys(DATAGRAMS, Work(0, callers=1)),
     SPREAD: Work(128, callers=256, window_s=LONG_WINDOW_S),
     PARTS: Work(100_000_000, callers=1, subject="parts", window_s=LONG_WINDOW_S),

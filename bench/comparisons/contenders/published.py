@@ -1,4 +1,4 @@
-"""The documentation's tables on transports, HTTP, wake-ups, brokers, handlers and the codec."""
+"""The documentation's tables on transports, TLS, HTTP, wake-ups, brokers, handlers and more."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from comparisons.contenders.plan import (
     AIOHTTP,
     CODEC,
     CONTENDERS,
+    GRPC_SYNC,
     HTTP,
     NATS,
     PICOWS,
@@ -22,7 +23,7 @@ from comparisons.contenders.plan import (
     UVICORN,
     UVLOOP,
 )
-from comparisons.contenders.processes import CROSS, SAFE, SAME, SLEEP, Cell
+from comparisons.contenders.processes import CROSS, PLAIN, SAFE, SAME, SLEEP, Cell
 from comparisons.contenders.tables import NONE, Comparison, Samples
 from ztransport_bench.report.format import words
 from ztransport_bench.report.format.markdown import table, table_with_text_columns
@@ -149,6 +150,31 @@ def wakeups(samples: Samples) -> str:
     return f"{times}\n\n{_against_tasks(samples, 'Handler', with_tasks)}"
 
 
+def tls_cost(samples: Samples) -> str:
+    """Build the section on the server CPU time that TLS adds to an echo.
+
+    Raises KeyError if one of the servers was not measured.
+    """
+    rows = []
+    for work, size in tables.ECHOES.items():
+        for name in tables.ECHO_SERVERS:
+            plain, secured = samples[Cell(name, work, PLAIN)], samples[Cell(name, work)]
+            added = rounds.difference(secured, plain, rounds.server_micros)
+            factor = rounds.ratio(secured, plain, rounds.server_micros)
+            times = [tables.cpu_micros(side, SERVER) for side in (plain, secured)]
+            rows.append(
+                [size, CONTENDERS[name].title, *times, *map(tables.ratio_text, (added, factor))]
+            )
+    headers = ["Message", "Server", "Plaintext, µs", "TLS, µs", "TLS adds, µs", "TLS ÷ plaintext"]
+    lead = (
+        "The table has the server's CPU time for a request that wakes it, so lower is better. "
+        "The servers on Python's `ssl` only parse a length and an id, and use ztransport's cipher "
+        "suite. Compare the added time, because the ratio also depends on the cost of plaintext."
+    )
+    costs = table_with_text_columns(headers, rows, range(2))
+    return f"## What TLS adds to an echo\n\n{lead}\n\n{costs}"
+
+
 def brokers(samples: Samples) -> str:
     """Tabulate the broker's ratios to its rival: by the server's CPU time, and by rate."""
     rows = []
@@ -160,6 +186,35 @@ def brokers(samples: Samples) -> str:
         rows.append([title, rival, _ratio(samples, by_cpu), rate])
     measures = ["Messages per server CPU second, ours ÷ rival", "Messages per second, ours ÷ rival"]
     return table_with_text_columns(["Workload", "Rival", *measures], rows, range(2))
+
+
+def disk(samples: Samples) -> str:
+    """Build the section on the broker on disk and JetStream on files.
+
+    Raises KeyError if one of them was not measured.
+    """
+    rows = []
+    for title, work, setting, rival_work in tables.ON_DISK:
+        ours, rival = samples[Cell(TRIO, work)], samples[Cell(NATS, rival_work)]
+        times = [tables.cpu_micros(side, SERVER) for side in (ours, rival)]
+        rows.append(
+            [title, setting, *times, *_gains(ours, rival, rounds.per_server_second, rounds.rate)]
+        )
+    headers = ["Confirmed messages", "JetStream on files", "Our CPU, µs", "JetStream's CPU, µs"]
+    headers += ["CPU time, JetStream ÷ ours", "Messages per second, ours ÷ JetStream"]
+    lead = (
+        "The broker confirms a message only after a sync, which messages that arrive together "
+        "share. JetStream gives that guarantee with `sync_interval: always`. By default it syncs "
+        "every two minutes, so a power cut can lose confirmed messages. The rates depend on the "
+        "disk and on the client libraries."
+    )
+    return f"### On disk\n\n{lead}\n\n{table_with_text_columns(headers, rows, range(2))}"
+
+
+def _gains(
+    ours: list[works.Sample], rival: list[works.Sample], *figures: rounds.Figure
+) -> list[str]:
+    return [tables.ratio_text(rounds.ratio(ours, rival, figure)) for figure in figures]
 
 
 def gateway(samples: Samples) -> str:
@@ -188,6 +243,24 @@ def blocking(samples: Samples) -> str:
 def blocking_pubsub(samples: Samples) -> str:
     """Tabulate the CPU time of nats-py with JetStream, divided by that of `pubsub.sync`."""
     return table(["Call", "nats-py ÷ ours"], _rows_of(samples, SYNC, tables.BLOCKING_PUBSUB))
+
+
+def blocking_streams(samples: Samples) -> str:
+    """Build the section on grpcio's CPU time for blocking streams, divided by ours.
+
+    Raises KeyError if one of them was not measured.
+    """
+    sides = rounds.per_client_second, rounds.per_server_second
+    rows = [
+        [title, *_gains(samples[Cell(SYNC, work)], samples[Cell(GRPC_SYNC, work)], *sides)]
+        for work, title in tables.BLOCKING_STREAMS.items()
+    ]
+    headers = ["Workload", "Caller, grpcio ÷ ours", "Server, grpcio ÷ ours"]
+    lead = (
+        "pyzmq has no streams, so the rival is grpcio's blocking API, without protobuf. Both "
+        "servers run their handlers in threads, and the table compares each side's CPU time."
+    )
+    return f"### Blocking streams\n\n{lead}\n\n{table(headers, rows)}"
 
 
 def codec(samples: Samples) -> str:

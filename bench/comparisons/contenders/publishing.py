@@ -9,7 +9,7 @@ from functools import partial
 
 from comparisons.contenders.protocol import (
     EVERY_WORK,
-    LONE,
+    ONE_AT_A_TIME,
     STREAMED,
     WITH_PAUSES,
     Config,
@@ -63,7 +63,7 @@ async def measure_publishing(
         for _ in range(BURST // work.callers):
             await publish(payload)
 
-    if config.work == LONE:
+    if config.work in ONE_AT_A_TIME:
         return await measure_calls(config, partial(repeat, lone))
     if config.work in WITH_PAUSES:
         return await measure_calls(config, partial(repeat, spaced))

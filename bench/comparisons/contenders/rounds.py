@@ -142,6 +142,11 @@ def per_client_second(sample: Sample) -> float | None:
     return sample.count / sample.client_cpu_s if sample.client_cpu_s else None
 
 
+def server_micros(sample: Sample) -> float | None:
+    """The server's CPU time for a message, in µs."""
+    return 1e6 * sample.server_cpu_s / sample.count if sample.server_cpu_s else None
+
+
 def server_percent(sample: Sample) -> float | None:
     """The server's CPU time in percent of one core."""
     return 100 * sample.server_cpu_s / sample.seconds if sample.server_cpu_s else None
@@ -157,6 +162,15 @@ def ratio(
 ) -> bootstrap.Estimate | None:
     """Estimate the median of the ratios over/base of `figure`, pairing samples by repetition."""
     return bootstrap.ratio(_by_round(over, figure), _by_round(base, figure), SEED)
+
+
+def difference(
+    over: Sequence[Sample], base: Sequence[Sample], figure: Figure
+) -> bootstrap.Estimate | None:
+    """Estimate the median of the differences over - base, pairing samples by repetition."""
+    more, less = _by_round(over, figure), _by_round(base, figure)
+    paired = more.keys() & less.keys()
+    return bootstrap.level({number: more[number] - less[number] for number in paired}, SEED)
 
 
 def _by_round(samples: Sequence[Sample], figure: Figure) -> dict[int, float]:

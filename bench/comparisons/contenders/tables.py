@@ -11,8 +11,11 @@ from comparisons.contenders import protocol as works
 from comparisons.contenders import rounds
 from comparisons.contenders.plan import (
     AIOFASTNET,
+    ASYNCIO,
+    ASYNCIO_SSL,
     CODEC,
     CONTENDERS,
+    GRPC_SYNC,
     HTTP,
     MSGSPEC,
     NATS,
@@ -22,12 +25,13 @@ from comparisons.contenders.plan import (
     SSL,
     SYNC,
     TRIO,
+    TRIO_SSL,
     TRIO_TASKS,
     UVLOOP,
     ZMQ,
     earlier,
 )
-from comparisons.contenders.processes import CROSS, SAFE, SAME, SLEEP, Cell
+from comparisons.contenders.processes import CROSS, PLAIN, SAFE, SAME, SLEEP, Cell
 from comparisons.contenders.protocol import ALL_WORKS, Sample
 from ztransport_bench.record import Record
 from ztransport_bench.report.format import markdown, words
@@ -73,6 +77,11 @@ BLOCKING_PUBSUB = {
     works.BLOCKING_PUBLISH: "`pubsub.sync.publish`",
     works.BLOCKING_SUBSCRIBE: "`pubsub.sync.subscribe`",
 }
+BLOCKING_STREAMS = {
+    works.DOWNLOAD: f"a new stream that downloads {works.SMALL_BATCH} messages",
+    works.UPLOAD: f"a new stream that uploads {works.SMALL_BATCH} messages",
+    works.EXCHANGE: "a message and its echo on an open stream",
+}
 DATAGRAMS = {
     works.PING_OUT: "a ping, out",
     works.PING_IN: "a ping, in",
@@ -85,6 +94,15 @@ THROUGH_GATEWAY = {
     "1 ms apart": (works.GATEWAY_SPACED, works.LEAF_SPACED),
 }
 """By title: a workload through the gateway, and the same through a leaf node of NATS."""
+ON_DISK = (
+    ("in bursts", works.DISK, "by default", works.DISK),
+    ("in bursts", works.DISK, "with a sync for each message", works.SYNCED),
+    ("one at a time", works.DISK_LONE, "by default", works.DISK_LONE),
+    ("one at a time", works.DISK_LONE, "with a sync for each message", works.SYNCED_LONE),
+)
+"""The title and the workload of the broker on disk, and those of JetStream on files."""
+ECHOES = {works.ECHO: "128 bytes", works.ECHO_64K: "64 KiB"}
+ECHO_SERVERS = (ASYNCIO, ASYNCIO_SSL, TRIO, TRIO_SSL)
 LOOPS = {TRIO: "Trio", UVLOOP: "uvloop"}
 TASK_RIVALS = {TRIO: TRIO_TASKS, UVLOOP: AIOFASTNET}
 """The server with a task for each request that ztransport is compared with, on each event loop."""
@@ -140,6 +158,8 @@ def comparisons() -> Iterator[Comparison]:
         "broker fan-out", Cell(TRIO, works.FANOUT), base, proxy, rounds.per_server_second
     )
     yield from _comparisons_with_nats()
+    yield from _comparisons_on_disk()
+    yield from _comparisons_with_tls()
     for title, (work, leaf) in THROUGH_GATEWAY.items():
         base = "JetStream behind a leaf node, per server CPU second"
         row = f"through a gateway, {title}"
@@ -148,6 +168,7 @@ def comparisons() -> Iterator[Comparison]:
         (TRIO, NATS, {works.PARTITIONED: "`pubsub`, a topic of 16 partitions"}),
         (SYNC, NATS, BLOCKING_PUBSUB),
         (SYNC, ZMQ, BLOCKING),
+        (SYNC, GRPC_SYNC, BLOCKING_STREAMS),
         (CODEC, MSGSPEC, DATAGRAMS),
     ):
         for work, title in titles.items():
@@ -220,6 +241,23 @@ def _comparisons_with_nats() -> Iterator[Comparison]:
                 continue  # The pause sets their rate.
             cell = Cell(TRIO, work, placement=placement)
             yield Comparison(title, cell, base, [Cell(NATS, work)], figure)
+
+
+def _comparisons_on_disk() -> Iterator[Comparison]:
+    for title, work, setting, rival_work in ON_DISK:
+        row = f"broker on disk, {title}"
+        base = f"JetStream {setting}, per server CPU second"
+        rival = [Cell(NATS, rival_work)]
+        yield Comparison(row, Cell(TRIO, work), base, rival, rounds.per_server_second)
+
+
+def _comparisons_with_tls() -> Iterator[Comparison]:
+    for work, size in ECHOES.items():
+        for name in ECHO_SERVERS:
+            title = f"echo of {size} in plaintext, {name}"
+            base = "the same with TLS, per server CPU second"
+            plain = Cell(name, work, PLAIN)
+            yield Comparison(title, plain, base, [Cell(name, work)], rounds.per_server_second)
 
 
 def samples_of(record: Record) -> Samples:

@@ -10,7 +10,15 @@ from functools import partial
 import trio
 
 from comparisons.contenders import frames
-from comparisons.contenders.protocol import WORKS, Config, Sample, measure_calls, measure_one_way
+from comparisons.contenders.asyncio_protocol import ProtocolContender
+from comparisons.contenders.protocol import (
+    ECHOES,
+    WORKS,
+    Config,
+    Sample,
+    measure_calls,
+    measure_one_way,
+)
 from comparisons.windows import Phase, repeat
 
 Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
@@ -77,6 +85,8 @@ class TrioStreams:
 
     def drive(self, config: Config) -> Sample:
         """Run the client for the workload in `config`, and return its last measurement."""
+        if config.work in ECHOES:
+            return ProtocolContender().drive(config)  # Only the server is compared.
         return trio.run(_drive, config)
 
 

@@ -6,10 +6,11 @@ from collections.abc import Callable
 from functools import partial
 
 import ztransport.sync as zt
-from comparisons.contenders import blocking, zt_replicas, zt_topics
+from comparisons.contenders import blocking, zt_replicas, zt_streams, zt_topics
 from comparisons.contenders.frames import Tally
 from comparisons.contenders.protocol import (
     BLOCKING_PUBSUB,
+    BLOCKING_STREAMS,
     EVERY_WORK,
     WITH_REPLICAS,
     Config,
@@ -31,6 +32,7 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
     with zt.open_node(**settings(config, is_server=True)) as node:
         node.handle("echo", lambda message: message.payload)
         node.handle("count", tally.reply)
+        zt_streams.add_handlers(node)
         messages = node.subscribe("each")
         ready(port_of(node.address))
         for message in messages:
@@ -46,6 +48,8 @@ def drive(config: Config) -> Sample:
     work, address = EVERY_WORK[config.work], f"{config.host}:{config.port}"
     with zt.open_node(**settings(config, is_server=False)) as node:
         peer = node.connect(address)
+        if config.work in BLOCKING_STREAMS:
+            return zt_streams.measure(config, peer)
         if work.callers:
             call = partial(peer.request, "echo", bytes(work.payload_bytes))
             return blocking.measure_calls(config, call)

@@ -20,9 +20,13 @@ from comparisons.contenders.processes import SPIN, Cell, open_stage
 from comparisons.contenders.protocol import (
     ALL_WORKS,
     BLOCKING_PUBSUB,
+    BLOCKING_STREAMS,
     CALLS,
     DATAGRAMS,
+    DISK,
+    DISK_LONE,
     EACH,
+    ECHOES,
     GATEWAY,
     GATEWAY_SPACED,
     IDLE,
@@ -234,7 +238,8 @@ def test_the_blocking_publisher_and_the_topic_of_16_partitions_are_compared_with
 
 def test_a_checkout_without_pubsub_is_left_out_of_only_the_workloads_that_need_it(tmp_path) -> None:
     too_new = [one for one in ALL_WORKS if plan.predates(tmp_path, one)]
-    assert too_new == ["pubsub-spaced", GATEWAY, GATEWAY_SPACED, PARTITIONED, *BLOCKING_PUBSUB]
+    in_memory = ["pubsub-spaced", GATEWAY, GATEWAY_SPACED, PARTITIONED, *BLOCKING_PUBSUB]
+    assert too_new == [*in_memory, DISK, DISK_LONE]
     assert not plan.predates(ROOT, GATEWAY)
 
 
@@ -334,7 +339,7 @@ def test_every_contender_completes_messages_in_each_of_its_workloads(
     kept = tmp_path / "record.json"
     works = f"ping,calls64,each128,oneway128,many64-waits,connections256,{PARTS}"
     works += f",bulk1m,{ITERATED},{','.join((*WITH_BROKER, *WAITING, *WAKING))}"
-    works += f",{','.join((*WITH_REPLICAS, *DATAGRAMS))}"
+    works += f",{','.join((*WITH_REPLICAS, *DATAGRAMS, *ECHOES, *BLOCKING_STREAMS))}"
     options = ["--only", contender, "--works", works, "--placements", "cross"]
     options += ["--environment", str(ROOT / ENVIRONMENT), "--record", str(kept)]
     assert main([*options, "--rounds", "1", "--seconds", "0.1"]) == 0
