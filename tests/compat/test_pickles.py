@@ -1,9 +1,10 @@
-"""Exceptions that a release has pickled still load.
+"""Exceptions and settings that a release has pickled still load.
 
 Each errors-VERSION.pickle maps the name of every exception class of that version to an instance.
 """
 
 import pickle
+import pickletools
 from pathlib import Path
 
 import pytest
@@ -23,3 +24,10 @@ def test_pickled_exceptions_load_with_their_class_and_fields(release):
         assert type(error) is getattr(zt, name, getattr(_errors, name))
         assert (error.text, error.retry) == ("the text", "unknown")
         assert (error.peer, error.remedy) == ("b at 127.0.0.1:9000", "the remedy")
+
+
+def test_a_pickled_tls_config_names_only_the_modules_that_it_named_in_0_16_0():
+    pickled = pickle.dumps(zt.TLSConfig(trust=("ca.pem",)), protocol=0)
+    names = {argument for code, argument, _ in pickletools.genops(pickled) if code.name == "GLOBAL"}
+    own = {name for name in names if name.startswith("ztransport")}
+    assert own == {"ztransport TLSConfig", "ztransport._security Unstated"}
