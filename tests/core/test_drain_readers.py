@@ -229,9 +229,14 @@ async def test_a_reader_that_hangs_makes_the_drain_time_out_and_is_logged(backen
 
 @every_backend
 async def test_a_drain_goes_on_by_itself_once_the_reader_is_done(backend):
-    may_store = backend.Event()
+    async def store(_):
+        has_begun.set()
+        await may_store.wait()
+
+    has_begun, may_store = backend.Event(), backend.Event()
     async with filled(backend) as (node, events), backend.tasks() as tasks:
-        cancel = tasks.start(lambda: by_loop(events, lambda _: may_store.wait()))
+        cancel = tasks.start(lambda: by_loop(events, store))
+        await has_begun.wait()
         assert not await node.drain(0.01, cancel=False)
         assert not node._is_drained
         may_store.set()

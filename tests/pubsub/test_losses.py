@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 import trio
+import trio.testing
 
 import ztransport as zt
 from tests.support import broker_parts, roles
@@ -139,6 +140,7 @@ async def test_a_subscriber_that_is_busy_through_two_restarts_skips_neither_brok
         site.queue(b"second")
         await anext(jobs)
         await until(lambda: all(queue.subscribers_count for queue in site.broker.topics))
+        await trio.testing.wait_all_tasks_blocked()  # The broker has sent what it has.
         await peer.request("epoch", b"")
         await site.restart(is_crash=True)
         site.queue(b"third")
