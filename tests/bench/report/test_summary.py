@@ -140,6 +140,7 @@ def test_advice_from_disturbed_windows_is_called_rough(is_disturbed):
         window.update(slower(4)(window), **DISTURBED if is_disturbed else {})
     text = flat(text_of(run))
     assert "With publishing, the mesh beats TLS" in text
+    assert ("beats TLS in ztransport (rough)." in text) == is_disturbed
     assert ("figures are rough" in text or "Rough" in text) == is_disturbed
 
 

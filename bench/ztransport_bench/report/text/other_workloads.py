@@ -41,18 +41,20 @@ def sentences(summary: Summary, judged: Judged) -> list[str]:
     doubts = []
     for workload, phrase in PHRASES.items():
         scenes = [scene for scene in summary.scenes if scene.workload == workload]
+        # The sentence carries its own doubt, since a full screen may have no space for the note.
+        mark = " (rough)" if any(scene.has_rough_cpu for scene in scenes) else ""
         outcomes = []
         for variant in chosen:
             if outcome := _compare_with_rival(sweep, scenes, variant):
                 outcomes.append(outcome)
         defeats = [outcome.defeat for outcome in outcomes if outcome.defeat]
         if defeats:
-            doubts.append(f"{words.capitalised(phrase)}, {words.listed(defeats)}.")
+            doubts.append(f"{words.capitalised(phrase)}, {words.listed(defeats)}{mark}.")
         elif workload in _ALWAYS_NAMED and outcomes:
             if all(outcome.wins for outcome in outcomes):
-                won_phrases.append(phrase)
+                won_phrases.append(phrase + mark)
             else:
-                doubts.append(f"{words.capitalised(phrase)}, no variant clearly wins.")
+                doubts.append(f"{words.capitalised(phrase)}, no variant clearly wins{mark}.")
 
     texts = []
     if won_phrases:
