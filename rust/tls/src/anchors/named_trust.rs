@@ -20,11 +20,13 @@ pub(crate) struct NamedTrust {
 
 impl NamedTrust {
     /// Whether `later` lacks the pin of `leaf`, or a CA that has issued it or one of `issuers`.
+    /// `anchor` is the CA at which the handshake has verified that chain.
     pub(crate) fn is_reduced_for<'a>(
         &self,
         later: &Self,
         leaf: &'a CertificateDer<'static>,
         issuers: impl Iterator<Item = &'a CertificateDer<'static>>,
+        anchor: Option<&Ca>,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> bool {
         if self.pins == later.pins {
@@ -37,7 +39,10 @@ impl NamedTrust {
                     (self.cas.iter()).filter(|ca| certificate.names_issuer(&ca.certificate));
                 let mut removed =
                     named.filter(|ca| !later.cas.iter().any(|kept| kept.is_same_as(ca)));
-                removed.any(|ca| ca.issued(der, &certificate, algorithms))
+                removed.any(|ca| {
+                    anchor.is_some_and(|anchor| anchor.is_same_as(ca))
+                        || ca.issued(der, &certificate, algorithms)
+                })
             })
         };
         (self.pins.contains(leaf) && !later.pins.contains(leaf))

@@ -49,9 +49,11 @@ impl Filter {
             return false;
         };
         let (named, algorithms) = (&material.trust.anchors.named, &material.trust.algorithms);
+        let anchor = issuers.ca.as_deref();
         let issuers = presented.iter().chain(&issuers.intermediates);
         let is_as_trusted = |again: VerifiedIssuers| !again.is_public || self.is_peer_public();
-        let is_distrusted = (self.named_trust).is_reduced_for(named, leaf, issuers, algorithms)
+        let is_distrusted = (self.named_trust)
+            .is_reduced_for(named, leaf, issuers, anchor, algorithms)
             && !self
                 .verify_again(material, leaf, presented)
                 .is_ok_and(is_as_trusted);

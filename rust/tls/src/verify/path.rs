@@ -70,7 +70,7 @@ pub(crate) struct VerifiedIssuers {
     pub(crate) intermediates: Vec<CertificateDer<'static>>,
     /// The trusted CA at the end of the certification path; `None` for a pinned leaf that has no
     /// trusted issuer.
-    ca: Option<Arc<Ca>>,
+    pub(crate) ca: Option<Arc<Ca>>,
     /// Whether the peer is a client that stays [unauthenticated](PublicClients::Unauthenticated).
     pub(crate) is_public: bool,
 }
