@@ -155,12 +155,34 @@ async def test_a_late_start_reports_a_gap_only_if_others_have_consumed_since_the
 
 
 @both_kinds
+@pytest.mark.parametrize(("called_at", "gaps"), [(0, [None]), (0.001, [])])
+async def test_a_late_start_reports_its_gap_although_the_brokers_first_reply_was_lost(
+    partition, called_at, gaps, clock
+):
+    async with (
+        roles.broker(topics := Topics(None, retention=0)) as broker,
+        linked(broker.node.address) as link,
+        roles.client(link.address, "late") as peer,
+    ):
+        queue = read_by_another(topics, b"first")
+        clock.now = called_at
+        link.stall()
+        async with starting(peer, partition) as seen:
+            clock.now = 3
+            with queue.subscribe("late"):  # An earlier attempt, which has created the name.
+                queue.append([b"last"])
+            link.restore()
+    assert seen == [*gaps, b"last"]
+
+
+@both_kinds
 async def test_a_late_restart_reports_no_gap_if_the_broker_has_its_offset(partition, clock):
     async with roles.broker(topics := Topics(None)) as broker, linked(broker.node.address) as link:
         queue = read_by_another(topics, b"earlier")
         async with roles.client(link.address) as peer, subscribe(peer, "jobs"):
             pass
         await until(lambda: queue.absent_count)
+        clock.now = 0.001
         async with roles.client(link.address) as peer:
             link.stall()
             async with starting(peer, partition) as seen:

@@ -39,6 +39,10 @@ class Name:
     streams: int = 0
     known_since: float = 0.0
     left_at: float = 0.0
+    skipped_at: float = 0.0
+    """The time behind the `Cursor.age` of its first stream, whose subscriber may never have got
+    that. Each later stream repeats it, until one acknowledges anything.
+    """
 
 
 class Holds:

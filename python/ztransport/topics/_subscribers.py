@@ -87,6 +87,7 @@ class Subscribers(Holds):
         if (name := self.names.get(key)) and not name.is_closed:
             cursor = self._start_at(key, start := name.offset if position is None else position)
             cursor.must_be_stored = name.ceiling is not None or not (name.has_read and name.is_held)
+            cursor.age = self._age_of(name.skipped_at)
             # A stale position is no news if its loss has been reported, or if the old process of a
             # rolling deploy has read on since the new one loaded it.
             if name.reported == cursor.offset or (name.streams and start < name.offset):
@@ -97,6 +98,7 @@ class Subscribers(Holds):
             mark, is_chosen = name.offset if name else 0, latest or position is not None
             cursor = self._start_at(key, position) if is_chosen else self._start_new(key, mark)
             name, cursor.must_be_stored = self.add(Name(key, mark)), True
+            name.skipped_at = self.rules.now() - cursor.age
         name.offset = max(name.offset, cursor.offset - cursor.lost)
         name.has_read, name.ceiling, name.streams = True, None, name.streams + 1
         if position is not None:
@@ -131,6 +133,7 @@ class Subscribers(Holds):
         start, cursor.offset = cursor.offset, max(cursor.offset, offset)
         if (name := self.names.get(cursor.name or "")) is None:
             return
+        name.skipped_at = 0.0
         if cursor.lost:
             cursor.lost, name.reported, self.consumed = 0, start, max(self.consumed, start)
         name.offset = max(name.offset, cursor.offset)
