@@ -19,6 +19,7 @@ import ztransport
 from comparisons import commands
 from comparisons.contenders import tables
 from publish import readme, results, second_processor, update_docs
+from tests.support import versions
 from tests.support.bench_choices import CPU_US, summary_of
 from tests.support.bench_results import result_of
 from tests.support.checks import Finding
@@ -62,11 +63,15 @@ def release_of(record: str) -> str:
 
 
 def test_every_published_figure_is_of_this_release():
-    """The table of other processors reads further records, and names their releases."""
+    """While a release is prepared, its records replace those of the last one step by step.
+
+    The table of other processors reads further records, and names their releases.
+    """
     assert MARK.findall(TEXTS[update_docs.README])
     assert MARK.findall(TEXTS[update_docs.PAGE])
     releases = {record: release_of(record) for record in RECORDS}
-    assert releases == dict.fromkeys(RECORDS, ztransport.__version__)
+    current = {ztransport.__version__, versions.IN_CHANGELOG[0]}
+    assert {record: one for record, one in releases.items() if one not in current} == {}
 
 
 @pytest.mark.parametrize("page", [update_docs.README, update_docs.PAGE], ids=str)

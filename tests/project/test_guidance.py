@@ -10,7 +10,7 @@ import tomllib
 import pytest
 
 from scripts import guidance, wheels
-from tests.support import tree
+from tests.support import tree, versions
 
 X86 = "x86_64-unknown-linux-gnu"
 MANIFEST = """
@@ -186,7 +186,7 @@ def test_the_profile_is_for_the_pinned_compiler():
 
 @pytest.mark.slow
 def test_a_release_has_a_profile_of_its_own_crates():
-    if "\n## Unreleased" in tree.text_of("CHANGELOG.md"):
+    if versions.IS_UNRELEASED:
         pytest.skip("between releases, a stale profile only makes the build plain")
     recorded = json.loads(tree.text_of(f"rust/profile/{X86}.json"))
     assert recorded | {"compiler": guidance.compiler()} == guidance.describe(X86), "run `make pgo`"
