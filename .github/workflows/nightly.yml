@@ -39,6 +39,18 @@ jobs:
             results/*.json
             rust/fuzz/artifacts
 
+  costly-tests:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: Swatinem/rust-cache@v2
+      - run: make target/contenders/bin/nats-server
+      - run: .ci/run nightly
+
   # The first job skips the trial, which needs root for its network namespaces.
   trial:
     runs-on: ubuntu-24.04

@@ -16,10 +16,21 @@ import pytest
 PROGRAMS = sorted(Path(__file__).parent.glob("programs/*.py"))
 SETTINGS = ("ZTRANSPORT_", "ZEEBE_", "CAMUNDA_")
 TIMEOUT_S = 240
+NIGHTLY = {
+    *("advice_and_states", "decision_as_data", "gate_for_a_change", "library_that_got_slower"),
+    *("limit_on_rejections", "load_within_a_budget", "own_server", "sizes_and_charts"),
+    *("three_brokers", "where_the_time_went", "workers_and_log"),
+}
+"""The programs that run the benchmark, except one each for its figures, `--check` and pytest."""
+
+
+def case(program):
+    marks = [pytest.mark.nightly] if program.stem in NIGHTLY else []
+    return pytest.param(program, id=program.stem, marks=marks)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("program", [case(program) for program in PROGRAMS])
 def test_a_program_that_follows_the_manual_succeeds(program, tmp_path_factory):
     variables = {name: one for name, one in os.environ.items() if not name.startswith(SETTINGS)}
     variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), variables["PATH"]])

@@ -196,7 +196,13 @@ def unmet(expected, found, baseline, row):
             yield f"server {number} leaves and returns at {changes}"
 
 
-@pytest.mark.parametrize("name", SITUATIONS)
+def case(name):
+    """The situations of `TABLE` run with every row, which takes ten seconds each."""
+    is_nightly = name in TABLE and name not in ("down", "frozen", "slow")
+    return pytest.param(name, marks=[pytest.mark.nightly] if is_nightly else [])
+
+
+@pytest.mark.parametrize("name", [case(name) for name in SITUATIONS])
 def test_servers_leave_and_return_in_time_and_no_more_calls_fail_than_recorded(name):
     lines = csv.DictReader(RECORDS.read_text().splitlines(), delimiter="\t")
     records, situation, wrong = {line["run"]: line for line in lines}, SITUATIONS[name], []

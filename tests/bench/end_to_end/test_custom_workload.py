@@ -95,6 +95,7 @@ def test_the_guides_command_measures_a_custom_workload_and_writes_its_csv():
     assert "first try,custom," in Path("out.csv").read_text()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("pattern", "handler", "loop"),
     [
@@ -114,6 +115,7 @@ def test_every_messaging_pattern_runs_the_users_handler_on_the_users_payload(
     assert (runs.run.path / "page.html").exists()
 
 
+@pytest.mark.nightly
 def test_a_rate_beyond_the_peak_is_reported_as_overload_without_the_handlers_arguments():
     handler = functools.partial(
         lambda _, password: time.sleep(0.002 * bool(password)), password="s3cret"
@@ -123,6 +125,7 @@ def test_a_rate_beyond_the_peak_is_reported_as_overload_without_the_handlers_arg
     assert "The server was overloaded at 5,000/s" in str(ztransport_bench.answer(runs))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("pattern", ["request", "publish", "gateway", "connect"])
 def test_each_message_has_a_distinct_body_and_rejections_count_as_replies(pattern):
     given = {"payload": "mine:order", "handler": "mine:rejects", "metadata": {"tenant": "s3cret=1"}}
@@ -171,6 +174,7 @@ def test_a_change_to_any_module_of_the_users_code_prevents_resuming_a_benchmark_
         Path(name).write_text(text)
 
 
+@pytest.mark.nightly
 def test_connections_opened_at_a_fixed_rate_do_not_wait_for_earlier_ones_to_finish():
     given = {"pattern": "connect", "rtt": "50ms", "in_flight": 2, "rate": [100, 200]}
     runs = ztransport_bench.measure(**given, **SHORT | {"variant": "plain"})
@@ -240,6 +244,7 @@ def test_a_toml_file_equals_the_same_options_and_resolves_paths_against_its_fold
     assert profile_of(config_file.read(tmp_path / "work.toml")) == typed
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_run_prints_its_partial_result_and_how_to_resume(stop):
     command = [*COMMAND, "--size", "1", "--variant", "plain", "--seconds", "0.2", "--blocks", "999"]

@@ -128,6 +128,7 @@ def test_a_cluster_verifies_its_hops_with_gateway_and_broker_on_different_worker
     assert all(runs["cpu_us_gateway"] > 0)
 
 
+@pytest.mark.nightly
 def test_a_nodes_servicer_gets_bodies_and_a_timeline_from_two_generators(cluster):
     runs = cluster.measure(
         place=["broker=a", "generator=a,b"],
@@ -140,6 +141,7 @@ def test_a_nodes_servicer_gets_bodies_and_a_timeline_from_two_generators(cluster
     assert sustained["per_second"][0]["memory_bytes"] > 1e7
 
 
+@pytest.mark.nightly
 def test_a_client_runs_on_each_load_host(cluster):
     async def client(_node, connect):
         peer = await connect()

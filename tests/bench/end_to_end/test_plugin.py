@@ -372,6 +372,7 @@ def test_hangs_after_its_measurement(ztransport_cost):
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "limit",
@@ -420,6 +421,7 @@ def test_rejections(ztransport_cost):
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_handler_that_accepts_nothing_gets_a_warning_that_fails_no_test(tmp_path):
     (tmp_path / "test_own.py").write_text(SHEDDING)
