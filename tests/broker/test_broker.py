@@ -101,6 +101,22 @@ async def test_a_message_is_released_once_every_subscriber_has_acknowledged_it()
         await until(lambda: roles.committed(partition) == 5)
 
 
+@pytest.mark.parametrize("backlog", [FIVE, [bytes(1_000)] * 200], ids=["one read", "two reads"])
+async def test_a_stream_that_finishes_at_once_gets_the_backlog_within_its_credit(
+    backlog, monkeypatch
+):
+    async def pause_as_on_a_busy_machine(_):
+        await trio.sleep(0.01)
+
+    monkeypatch.setattr("ztransport._core.stream.pause_if_due", pause_as_on_a_busy_machine)
+    async with roles.served() as (_, peer):
+        for message in backlog:
+            await peer.request("publish", message, metadata={"topic": b"jobs"})
+        async with peer.open_stream("subscribe", b"jobs") as stream:
+            stream.finish()
+            assert await roles.drained(stream) == [OFFSET.pack(0), *backlog]
+
+
 async def test_publishers_choose_a_partition_by_key_and_subscribers_by_number() -> None:
     async with roles.served(Topics(None, partitions=4)) as (_, peer):
         for key in (b"a", b"b", b"c", b"d", b"e", b"f"):
