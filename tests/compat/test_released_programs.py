@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.tiers import case
+
 PROGRAMS = sorted(Path(__file__).parent.glob("programs/*.py"))
 SETTINGS = ("ZTRANSPORT_", "ZEEBE_", "CAMUNDA_")
 TIMEOUT_S = 240
@@ -24,13 +26,10 @@ NIGHTLY = {
 """The programs that run the benchmark, except one each for its figures, `--check` and pytest."""
 
 
-def case(program):
-    marks = [pytest.mark.nightly] if program.stem in NIGHTLY else []
-    return pytest.param(program, id=program.stem, marks=marks)
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("program", [case(program) for program in PROGRAMS])
+@pytest.mark.parametrize(
+    "program", [case(path, name=path.stem, is_nightly=path.stem in NIGHTLY) for path in PROGRAMS]
+)
 def test_a_program_that_follows_the_manual_succeeds(program, tmp_path_factory):
     variables = {name: one for name, one in os.environ.items() if not name.startswith(SETTINGS)}
     variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), variables["PATH"]])

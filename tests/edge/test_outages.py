@@ -26,6 +26,7 @@ from tests.support.outages import (
     round_robin,
     simulate,
 )
+from tests.support.tiers import case
 from ztransport.grpc import Status
 
 pytestmark = pytest.mark.slow
@@ -119,6 +120,7 @@ ROWS = [Row(*each) for each in itertools.product([False, True], [1, 2, 3], [0.5,
 CLIENTS = [(edge, "few"), (edge, "denied"), (edge, "many"), (group, "few")]
 KINDS = [(front, "few") for front in (edge, group, edge_streams, group_streams, group_keys)]
 ALL_CLIENTS = list(dict.fromkeys([*KINDS, *CLIENTS, (group, "denied"), (group, "missing")]))
+NIGHTLY = TABLE.keys() - {"down", "frozen", "slow"}  # Each runs with every row.
 RECORDS = Path(__file__).with_name("outages.tsv")
 
 
@@ -196,13 +198,9 @@ def unmet(expected, found, baseline, row):
             yield f"server {number} leaves and returns at {changes}"
 
 
-def case(name):
-    """The situations of `TABLE` run with every row, which takes ten seconds each."""
-    is_nightly = name in TABLE and name not in ("down", "frozen", "slow")
-    return pytest.param(name, marks=[pytest.mark.nightly] if is_nightly else [])
-
-
-@pytest.mark.parametrize("name", [case(name) for name in SITUATIONS])
+@pytest.mark.parametrize(
+    "name", [case(name, name=name, is_nightly=name in NIGHTLY) for name in SITUATIONS]
+)
 def test_servers_leave_and_return_in_time_and_no_more_calls_fail_than_recorded(name):
     lines = csv.DictReader(RECORDS.read_text().splitlines(), delimiter="\t")
     records, situation, wrong = {line["run"]: line for line in lines}, SITUATIONS[name], []

@@ -12,6 +12,7 @@ import pytest
 
 import ztransport_bench
 from tests.support.pages import BLOCK
+from tests.support.tiers import case
 from tests.support.tree import ROOT
 from ztransport_bench.proxies.model import UNPACKED
 
@@ -27,6 +28,10 @@ EXPECTED = {
     "before": ("uvicorn", ["tls"]),
 }
 """For each command of the page, its server and the variants that the test measures."""
+CASES = [
+    case(name, line, name=name, is_nightly=name not in ("post", "echo"))
+    for name, line in zip(EXPECTED, RUNS, strict=True)
+]
 
 
 @pytest.fixture(autouse=True)
@@ -41,7 +46,7 @@ def test_the_guide_shows_the_examples_files():
     assert files == {name: text for _, name, text in BLOCKS if name}
 
 
-@pytest.mark.parametrize(("name", "line"), [*zip(EXPECTED, RUNS, strict=True)], ids=EXPECTED)
+@pytest.mark.parametrize(("name", "line"), CASES)
 def test_a_command_of_the_guide_measures_its_server(name, line):
     program, variants = EXPECTED[name]
     if name == "redis" and not shutil.which(program):

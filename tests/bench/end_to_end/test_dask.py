@@ -158,6 +158,7 @@ def test_a_client_runs_on_each_load_host(cluster):
         assert (row["failed"], row["client_cpu_us_per_message"] > 0) == (0, True)
 
 
+@pytest.mark.nightly
 def test_a_remote_grpc_servers_children_are_counted_and_its_log_is_printed(cluster, capsys):
     def register(server):
         import grpc
@@ -176,6 +177,7 @@ def test_a_remote_grpc_servers_children_are_counted_and_its_log_is_printed(clust
     assert capsys.readouterr().err.count("no key") == 1
 
 
+@pytest.mark.nightly
 def test_a_servicer_runs_behind_the_edge_on_another_worker(cluster):
     def register(server):
         import grpc
@@ -237,6 +239,7 @@ def test_all_remote_processes_end_when_the_client_is_killed(cluster):
     assert_ended(roles)
 
 
+@pytest.mark.nightly
 def test_a_run_that_loses_a_dask_worker_leaves_a_record_from_which_it_can_resume(cluster):
     words = ("--size=1", "--variant=tls", "--seconds=0.2", "--blocks=3", "--directory=run")
     with cluster.running(*words) as run:

@@ -114,6 +114,7 @@ def test_without_pytest_benchmark_the_plugin_prints_the_summary_and_fills_junit_
     assert float(properties["open_cpu_ratio"] or 0) == pytest.approx(1.15, rel=0.03)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_pytest_benchmark_can_save_and_compare_the_plugins_results(tmp_path: Path) -> None:
     both = (KNOWN, OURS, THEIRS)

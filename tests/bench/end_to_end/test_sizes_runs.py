@@ -36,6 +36,7 @@ def test_every_size_is_sent_to_the_same_servers(pattern):
     assert (runs.run.path / "page.html").read_text().count("<svg") == 3
 
 
+@pytest.mark.nightly
 def test_a_run_resumes_only_with_the_same_files(monkeypatch):
     Path("shop.py").write_text(
         "import json\ndef handle(m): return b'%d' % len(json.loads(m.payload))"
