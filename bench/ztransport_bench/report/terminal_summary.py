@@ -181,6 +181,8 @@ def _footer(result: Result, tables: Sequence[RankedTable], notes: Sequence[str])
         remarks.append(conditions.PUBLISHING)
     if sweep.has_targets:
         remarks += comparison_sentences.sentences(sweep)
+    if conditions.is_guided(summary):
+        remarks.append("The build is profile-guided.")
     warnings = [
         *summary_warnings.troubles(summary, watched),
         *(tail_text.hidden_p99_note(sweep, is_brief=True) if has_latency else ()),

@@ -67,6 +67,20 @@ def test_a_stored_summary_names_the_tls_first_and_fits_with_the_line_of_the_page
     assert not re.search(r"(at most|up to) [\d,]{3,} %", " ".join(lines))
 
 
+@pytest.mark.parametrize(
+    ("make_run", "pgo", "is_said"),
+    [(run_of, "yes", True), (run_of, "no", False), (uvicorn_run, "yes", False)],
+    ids=["guided", "plain", "another server"],
+)
+def test_the_summary_and_the_conditions_name_a_guided_build_that_was_measured(
+    make_run, pgo, is_said
+):
+    run = make_run()
+    run.manifest["environment"]["built_with"] = {"profile": "release", "pgo": pgo}
+    assert ("The build is profile-guided." in text_of(run)) == is_said
+    assert ("profile-guided" in answer.of(evaluate(run)).conditions) == is_said
+
+
 def test_a_command_is_called_by_its_program_and_its_http_load_is_described():
     assert lines_of(uvicorn_run())[:2] == [
         "What TLS costs uvicorn on this machine",

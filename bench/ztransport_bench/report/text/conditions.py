@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 
 from ztransport_bench.plan.variants import AUTO, GATEWAY_TLS
-from ztransport_bench.record import Record, processors
+from ztransport_bench.record import Record, origin, processors
 from ztransport_bench.record.scenario import Scenario, scenario_of
 from ztransport_bench.report.format import words
 from ztransport_bench.report.text import core_notes, follower_notes
@@ -35,7 +35,7 @@ FILLER = re.compile(r"\((?:R|TM)\)| CPU\b| @.*| \d+-Core.*| Processor\b")
 
 
 def line(summary: Summary) -> str:
-    """Summarise the network, cores, CPU quota, processor, cipher and other load in one line."""
+    """Summarise the network, cores, quota, processor, cipher, build and other load in one line."""
     manifest = summary.manifest
     environments = _environments(manifest)
     parts = [
@@ -44,6 +44,7 @@ def line(summary: Summary) -> str:
         _describe_quota(environments),
         " + ".join(dict.fromkeys(map(processor, environments))),
         CIPHERS.get(_cipher_suite(manifest)),
+        "profile-guided build" if is_guided(summary) else "",
         coverage.machine(summary),
     ]
     text = ", ".join(part for part in parts if part)
@@ -134,6 +135,14 @@ def is_emulated(manifest: Record) -> bool:
     """Whether any processor of a run was emulated, so that its figures mean nothing."""
     machines = (environment.get("machine", {}) for environment in _environments(manifest))
     return any(machine.get("is_emulated") for machine in machines)
+
+
+def is_guided(summary: Summary) -> bool:
+    """Whether a run measured ztransport's servers, and every host had a profile-guided build."""
+    if origin.server(summary.manifest) != "ztransport":
+        return False
+    builds = [environment.get("built_with", {}) for environment in _environments(summary.manifest)]
+    return all(build.get("pgo") == "yes" for build in builds)
 
 
 def command(manifest: Record) -> str:
