@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from comparisons import commands
-from comparisons.contenders import protocol, published, tables
+from comparisons.contenders import published, tables
 from comparisons.membership import table as membership_table
 from comparisons.sim import overview as sim_overview
 from comparisons.zeebe import table as zeebe_table
@@ -85,21 +85,17 @@ CONTENDERS_TITLE = "Rates of ztransport and other Python transports in four work
 _PARTS = {
     "http": published.http,
     "wakeups": published.wakeups,
+    "tls_cost": published.tls_cost,
     "brokers": published.brokers,
+    "disk": published.disk,
     "gateway": published.gateway,
     "blocking": published.blocking,
     "blocking_pubsub": published.blocking_pubsub,
+    "blocking_streams": published.blocking_streams,
     "codec": published.codec,
     "handlers": published.handlers,
 }
 """The further tables of the contenders' record, by the names of their marks."""
-_LATER_PARTS = {
-    "tls_cost": published.tls_cost,
-    "disk": published.disk,
-    "blocking_streams": published.blocking_streams,
-}
-"""The sections that a record of 0.16.0 lacks. Each has its heading, so its marks may be empty."""
-_LATER_WORKS = {*protocol.ECHOES, *protocol.ON_DISK, *protocol.BLOCKING_STREAMS}
 
 
 def section(record: Path, result: Result) -> str:
@@ -170,13 +166,11 @@ def _origin_of_contenders(comparison: records.Record) -> str:
 
 def _sections_of_contenders(record: Path, comparison: records.Record) -> list[tuple[Path, str]]:
     samples = tables.samples_of(comparison)
-    has_later_works = any(cell.work in _LATER_WORKS for cell in samples)
-    parts = _PARTS | _LATER_PARTS if has_later_works else _PARTS
     chart = f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART.name})"
     texts = [
         _paragraphs("contenders", record, [chart, readme.rates_without_polling(comparison)]),
         ratios(record),
-        *(_paragraphs(name, record, [table(samples)]) for name, table in parts.items()),
+        *(_paragraphs(name, record, [table(samples)]) for name, table in _PARTS.items()),
     ]
     speed = readme.speed(comparison, f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART})", COMPARISONS)
     return [*((COMPARISONS, text) for text in texts), (README, _paragraphs("speed", record, speed))]

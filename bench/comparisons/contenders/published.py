@@ -151,7 +151,7 @@ def wakeups(samples: Samples) -> str:
 
 
 def tls_cost(samples: Samples) -> str:
-    """Build the section on the server CPU time that TLS adds to an echo.
+    """Tabulate the server CPU time that TLS adds to an echo.
 
     Raises KeyError if one of the servers was not measured.
     """
@@ -166,13 +166,7 @@ def tls_cost(samples: Samples) -> str:
                 [size, CONTENDERS[name].title, *times, *map(tables.ratio_text, (added, factor))]
             )
     headers = ["Message", "Server", "Plaintext, µs", "TLS, µs", "TLS adds, µs", "TLS ÷ plaintext"]
-    lead = (
-        "The table has the server's CPU time for a request that wakes it, so lower is better. "
-        "The servers on Python's `ssl` only parse a length and an id, and use ztransport's cipher "
-        "suite. Compare the added time, because the ratio also depends on the cost of plaintext."
-    )
-    costs = table_with_text_columns(headers, rows, range(2))
-    return f"## What TLS adds to an echo\n\n{lead}\n\n{costs}"
+    return table_with_text_columns(headers, rows, range(2))
 
 
 def brokers(samples: Samples) -> str:
@@ -189,7 +183,7 @@ def brokers(samples: Samples) -> str:
 
 
 def disk(samples: Samples) -> str:
-    """Build the section on the broker on disk and JetStream on files.
+    """Tabulate the broker on disk against JetStream on files.
 
     Raises KeyError if one of them was not measured.
     """
@@ -202,13 +196,7 @@ def disk(samples: Samples) -> str:
         )
     headers = ["Confirmed messages", "JetStream on files", "Our CPU, µs", "JetStream's CPU, µs"]
     headers += ["CPU time, JetStream ÷ ours", "Messages per second, ours ÷ JetStream"]
-    lead = (
-        "The broker confirms a message only after a sync, which messages that arrive together "
-        "share. JetStream gives that guarantee with `sync_interval: always`. By default it syncs "
-        "every two minutes, so a power cut can lose confirmed messages. The rates depend on the "
-        "disk and on the client libraries."
-    )
-    return f"### On disk\n\n{lead}\n\n{table_with_text_columns(headers, rows, range(2))}"
+    return table_with_text_columns(headers, rows, range(2))
 
 
 def _gains(
@@ -246,7 +234,7 @@ def blocking_pubsub(samples: Samples) -> str:
 
 
 def blocking_streams(samples: Samples) -> str:
-    """Build the section on grpcio's CPU time for blocking streams, divided by ours.
+    """Tabulate grpcio's CPU time for blocking streams, divided by ours.
 
     Raises KeyError if one of them was not measured.
     """
@@ -256,11 +244,7 @@ def blocking_streams(samples: Samples) -> str:
         for work, title in tables.BLOCKING_STREAMS.items()
     ]
     headers = ["Workload", "Caller, grpcio ÷ ours", "Server, grpcio ÷ ours"]
-    lead = (
-        "pyzmq has no streams, so the rival is grpcio's blocking API, without protobuf. Both "
-        "servers run their handlers in threads, and the table compares each side's CPU time."
-    )
-    return f"### Blocking streams\n\n{lead}\n\n{table(headers, rows)}"
+    return table(headers, rows)
 
 
 def codec(samples: Samples) -> str:

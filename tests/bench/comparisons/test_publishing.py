@@ -23,7 +23,7 @@ def write_default_run(path, left_out=()):
 
 
 @pytest.mark.slow
-def test_a_new_record_fills_the_sections_on_tls_the_disk_and_streams(tmp_path, monkeypatch):
+def test_a_new_record_replaces_every_table_of_the_published_one(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     update_docs.COMPARISONS.parent.mkdir(parents=True)
     for page in (update_docs.README, update_docs.COMPARISONS):
@@ -31,8 +31,8 @@ def test_a_new_record_fills_the_sections_on_tls_the_disk_and_streams(tmp_path, m
     write_default_run(Path("new.json"))
     update_docs.main(["new.json"])
     text = update_docs.COMPARISONS.read_text(encoding="utf-8")
-    for name in ("tls_cost", "disk", "blocking_streams"):
-        assert f"<!-- {name}: new.json -->\n##" in text
+    assert "<!-- disk: new.json -->\n| " in text
+    assert "bench/records/contenders-" not in text
 
 
 @pytest.mark.parametrize("left_out", [ALWAYS_SYNCED, ON_DISK], ids=["old NATS", "no disk"])
