@@ -56,10 +56,10 @@ def test_published_figures_match_the_benchmark_result_file_that_their_page_cites
     assert len(cited) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
 
 
-def release_of(record: str) -> str:
+def contents_of(record: str) -> records.Record:
     path = ROOT / record
     stored = path / "manifest.json" if path.is_dir() else path
-    return results.release(json.loads(stored.read_text(encoding="utf-8")))
+    return json.loads(stored.read_text(encoding="utf-8"))
 
 
 def test_every_published_figure_is_of_this_release():
@@ -69,9 +69,14 @@ def test_every_published_figure_is_of_this_release():
     """
     assert MARK.findall(TEXTS[update_docs.README])
     assert MARK.findall(TEXTS[update_docs.PAGE])
-    releases = {record: release_of(record) for record in RECORDS}
+    releases = {record: results.release(contents_of(record)) for record in RECORDS}
     current = {ztransport.__version__, versions.IN_CHANGELOG[0]}
     assert {record: one for record, one in releases.items() if one not in current} == {}
+
+
+@pytest.mark.parametrize("record", RECORDS)
+def test_every_published_figure_is_of_a_guided_build(record):
+    assert contents_of(record)["environment"]["built_with"]["pgo"] == "yes"
 
 
 @pytest.mark.parametrize("page", [update_docs.README, update_docs.PAGE], ids=str)
