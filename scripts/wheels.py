@@ -67,13 +67,16 @@ def build(target: str, pythons: Sequence[str], variables: dict[str, str]) -> Non
 
 
 def checked(wheel: Path) -> str:
-    """Check a wheel's platform tag, licences and size, and return the size. Exits on failure."""
+    """Check a wheel's platform tag, contents and size, and return the size. Exits on failure."""
     report = run(TOOLS / "auditwheel", "show", wheel)
     if f'"{GLIBC}_' not in re.sub(r"\s+", " ", report):
         raise SystemExit(f"{wheel.name} is no {GLIBC} wheel:\n{report}")
     with zipfile.ZipFile(wheel) as archive:
-        if not any(name.endswith("/THIRD-PARTY-LICENSES.txt") for name in archive.namelist()):
-            raise SystemExit(f"{wheel.name} lacks the licences of its dependencies")
+        names = archive.namelist()
+    if not any(name.endswith("/THIRD-PARTY-LICENSES.txt") for name in names):
+        raise SystemExit(f"{wheel.name} lacks the licences of its dependencies")
+    if any(name.endswith(".pyc") for name in names):
+        raise SystemExit(f"{wheel.name} has bytecode, with this machine's paths: exclude it")
     size = wheel.stat().st_size
     if size >= WHEEL_BYTES_MAX:
         raise SystemExit(f"{wheel.name} has {size:,} bytes, which is {WHEEL_BYTES_MAX:,} or more")
