@@ -209,7 +209,8 @@ class Opening:
 def split_client_hellos(case: Case, target: Target, opening: Opening) -> None:
     """Split ClientHellos at every byte and into one-byte records; each must be served."""
     failed, done = 0, 0
-    for groups in ("prime256v1", "X25519", None):
+    # The default has a key share of X25519, which early releases of Python 3.11 cannot select.
+    for groups in ("prime256v1", None):
         context = target.context(opening.alpn)
         assert context is not None
         if groups is not None:

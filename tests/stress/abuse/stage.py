@@ -47,7 +47,7 @@ class Child(Role):
 
     def stderr(self) -> str:
         """Return everything that the process has written to standard error."""
-        return self._errors.read_text()
+        return self.errors.read_text()
 
 
 class MemberChild(Child):
