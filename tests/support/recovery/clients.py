@@ -80,7 +80,9 @@ class Client:
         row = self._row
         partition = "all" if "topic" in row.client else 0
         patience = _IMPATIENCE_SECONDS if row.habit == "polling" else row.timeout
-        async with subscribe(server, TOPIC, partition=partition) as messages:
+        # The broker is in memory, so its restart can lose messages.
+        reading = subscribe(server, TOPIC, partition=partition, on_gap=lambda _: None)
+        async with reading as messages:
             self.is_ready = True
             while True:
                 with anyio.move_on_after(patience):
