@@ -80,9 +80,10 @@ class Client:
         row = self._row
         partition = "all" if "topic" in row.client else 0
         patience = _IMPATIENCE_SECONDS if row.habit == "polling" else row.timeout
-        # The broker is in memory, so its restart can lose messages.
-        reading = subscribe(server, TOPIC, partition=partition, on_gap=lambda _: None)
-        async with reading as messages:
+        # The broker is in memory, so its restart can lose messages. Any other loss must raise.
+        broker_restarts = row.target != "gateway" and row.outage in {"restart", "kill"}
+        on_gap = (lambda _: None) if broker_restarts else None
+        async with subscribe(server, TOPIC, partition=partition, on_gap=on_gap) as messages:
             self.is_ready = True
             while True:
                 with anyio.move_on_after(patience):
