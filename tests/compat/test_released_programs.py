@@ -1,4 +1,4 @@
-"""Programs that follow the manual of 0.16.0 keep working.
+"""Programs that follow the manual of 0.17.0 keep working.
 
 They check results, exception types, JSON keys and exit codes, and no wording. Change one only by an
 upgrade step of the changelog.
