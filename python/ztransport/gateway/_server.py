@@ -246,14 +246,12 @@ async def _acknowledge(source: zt.Stream, sink: zt.Stream) -> None:
 
 async def _forward_end(client: zt.Stream, broker: zt.Stream) -> None:
     """End the broker's side of a relayed stream so that the broker learns why it has ended."""
-    is_subscription = client.subject == "subscribe"
-    if is_subscription and client.is_closed_by_peer:
+    if client.subject == "subscribe" and client.is_closed_by_peer:
         await broker.__aexit__(None, None, None)  # `close` would see the exception, and abort.
-    elif (error := refusals.error_of(client)) is not None:
-        if client._is_broken_off and not client._has_peer_left:
-            broker.reset(error.passed_on())
-    elif is_subscription:  # A broker of 0.16.0 then reserves the cursor for a while.
-        broker.reset(zt.ShuttingDown(refusals.GATEWAY_STOPPING).passed_on())
+        return
+    error = refusals.error_of(client)
+    if error is not None and client._is_broken_off and not client._has_peer_left:
+        broker.reset(error.passed_on())
 
 
 class _Upstream:
