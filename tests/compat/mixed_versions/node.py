@@ -6,7 +6,6 @@ import sys
 from contextlib import AsyncExitStack
 from functools import partial
 
-import builds
 import trio
 import trio.testing
 
@@ -14,6 +13,7 @@ import ztransport as zt
 from ztransport import pubsub
 from ztransport.broker import open_broker
 from ztransport.gateway import open_gateway
+from ztransport.topics import Topics
 
 KIB, MIB = 1 << 10, 1 << 20
 HANG_SECONDS = 60
@@ -168,7 +168,7 @@ async def gateway(broker):
 
 
 async def broker(directory):
-    topics = builds.topics(directory)
+    topics = Topics(directory)
     async with open_broker("127.0.0.1:0", node_id="broker", topics=topics, **SETTINGS) as made:
         await until_input_ends(made.node)
 

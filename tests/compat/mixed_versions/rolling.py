@@ -10,13 +10,13 @@ import os
 import sys
 from contextlib import suppress
 
-import builds
 import trio
 
 import ztransport as zt
 from ztransport.broker import open_broker
 from ztransport.gateway import open_gateway
 from ztransport.pubsub import publish, subscribe
+from ztransport.topics import Topics
 
 PARTITIONS = 4
 SETTINGS = {"cluster": "mixed", "tls": None, "drain_timeout": 30}
@@ -28,7 +28,7 @@ async def serve(line):
 
 
 async def broker(address, directory, *declared):
-    topics = builds.topics(directory, partitions=PARTITIONS, subscribers={"orders": declared})
+    topics = Topics(directory, partitions=PARTITIONS, subscribers={"orders": declared})
     async with open_broker(address, node_id="broker", topics=topics, **SETTINGS) as opened:
         await serve(opened.node.address)
 

@@ -31,7 +31,7 @@ def _installed_release():
 
 def launch(build, program, *arguments):
     """Start a program of this folder with the "old" library or the "new" one."""
-    variables = os.environ | {"BUILD": build}
+    variables = dict(os.environ)
     if build == "old":
         variables["PYTHONPATH"] = str(RELEASE / "lib")
     return subprocess.Popen([sys.executable, HERE / program, *arguments], env=variables, **PIPES)
