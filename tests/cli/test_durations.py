@@ -2,7 +2,7 @@
 
 import pytest
 
-from ztransport.cli._values import SECONDS
+from ztransport.cli._values import BYTES, SECONDS
 from ztransport_bench import BenchError
 from ztransport_bench.plan import quantities
 
@@ -21,3 +21,18 @@ def test_an_ambiguous_time_is_refused(text):
         SECONDS.parse(text)
     with pytest.raises(BenchError, match="must be a number of seconds"):
         quantities.seconds("--duration", text)
+
+
+@pytest.mark.parametrize(
+    ("text", "hours"),
+    [("1w", 168), ("7 days", 168), ("1 Week", 168), ("1w2d", 216), ("90 minutes", 1.5)],
+)
+def test_a_server_reads_weeks_and_units_in_words(text, hours):
+    assert SECONDS.parse(text) == hours * 3_600
+
+
+@pytest.mark.parametrize(
+    ("text", "size"), [("2TiB", 2 << 40), ("1T", 1 << 40), ("1.5Ti", 3 << 39), ("1 TB", 10**12)]
+)
+def test_a_server_reads_terabytes(text, size):
+    assert BYTES.parse(text) == size

@@ -15,7 +15,15 @@ if TYPE_CHECKING:
 
 Number = TypeVar("Number", int, Fraction)
 
-_TIMES: Final = {"ms": 1, "s": 1_000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+_TIMES: Final = {
+    **dict.fromkeys(("ms", "millisecond", "milliseconds"), 1),
+    **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1_000),
+    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60_000),
+    **dict.fromkeys(("h", "hr", "hrs", "hour", "hours"), 3_600_000),
+    **dict.fromkeys(("d", "day", "days"), 86_400_000),
+    **dict.fromkeys(("w", "week", "weeks"), 604_800_000),
+}
+"""Milliseconds per unit of time."""
 
 
 @dataclass(frozen=True)
@@ -49,12 +57,12 @@ def _whole(text: str, units: Mapping[str, int], what: str, example: str) -> int:
 def _seconds(text: str) -> float:
     if text.lower() in ("inf", "infinity"):
         return float(text)
-    expected = f"must be a number of seconds, not {text}: write, for example, 5, 5s or 250ms"
+    expected = f"must be a number of seconds, not {text}: write, for example, 5, 250ms, 10m or 7d"
     return float(_quantity(text, {"": 1_000, **_TIMES}, expected) / 1_000)
 
 
 def _show_size(size: int) -> str:
-    for unit in ("GiB", "MiB", "KiB"):
+    for unit in ("TiB", "GiB", "MiB", "KiB"):
         if size and size % quantities.SIZES[unit.lower()] == 0:
             return f"{size // quantities.SIZES[unit.lower()]}{unit}"
     return f"{size}B"
