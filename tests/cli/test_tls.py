@@ -38,6 +38,23 @@ def pki(tmp_path: Path) -> Path:
     return folder
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("folder", ["pki", "."])
+def test_git_stages_the_certificates_but_no_private_key(folder, tmp_path):
+    def git(*words):
+        return subprocess.check_output(["git", "-C", tmp_path, *words], text=True)
+
+    git("init")
+    (tmp_path / ".gitignore").write_text("*.log")
+    (tmp_path / "own.log").touch()
+    ztransport("certs", "init", tmp_path / folder, "a=127.0.0.1")
+    ztransport("certs", "issue", tmp_path / folder, "b", "127.0.0.1")
+    git("add", ".")
+    staged = {Path(name).name for name in git("ls-files").split()}
+    assert staged == {".gitignore", "ca.pem", "a.chain.pem", "b.chain.pem"}
+    assert (tmp_path / folder / ".gitignore").read_text().count("ca.key") == 1
+
+
 def config(folder: Path, node: str) -> zt.TLSConfig:
     return zt.TLSConfig(
         certificate_chain_path=folder / f"{node}.chain.pem",

@@ -27,6 +27,8 @@ AUTHORITY_DAYS = 3650
 LEAF_DAYS = 365
 DAYS_MAX = 36_500
 
+_KEY_PATTERNS = (b"/ca.key", b"/*.key.pem")
+
 certs = typer.Typer(no_args_is_help=True, help="Create and inspect development certificates.")
 tls = typer.Typer(no_args_is_help=True, help="Diagnose certificates and TLS servers.")
 
@@ -56,7 +58,7 @@ def certs_init(
 ) -> None:
     """Create a CA, and a certificate chain and private key for each NODE.
 
-    NAME is a host name, an IP address or a URI.
+    NAME is a host name, an IP address or a URI. The folder's .gitignore lists the private keys.
 
     Example: ztransport certs init pki a=127.0.0.1 b=b.example
     """
@@ -81,6 +83,7 @@ def certs_init(
     # Write the files only after all certificates are issued, so that an invalid argument leaves
     # none behind.
     folder.mkdir(parents=True, exist_ok=True)
+    _ignore_keys_in_git(folder)
     _print_paths(authority.write(folder))
     for label, leaf in leaves.items():
         _print_paths(leaf.write(folder, label))
@@ -110,7 +113,22 @@ def certs_issue(
     if not replace:
         _refuse_replacement(folder, node)
     _check_lifetime(authority, days)
-    _print_paths(_issue(authority, node, names, days).write(folder, node))
+    leaf = _issue(authority, node, names, days)
+    _ignore_keys_in_git(folder)
+    _print_paths(leaf.write(folder, node))
+
+
+def _ignore_keys_in_git(folder: Path) -> None:
+    """Add the private keys to the folder's ``.gitignore``, so that ``git add .`` skips them."""
+    file = folder / ".gitignore"
+    content = file.read_bytes() if file.exists() else b""
+    missing = [pattern for pattern in _KEY_PATTERNS if pattern not in content.splitlines()]
+    if not missing:
+        return
+    with file.open("ab") as output:
+        if content and not content.endswith(b"\n"):
+            output.write(b"\n")
+        output.writelines(pattern + b"\n" for pattern in missing)
 
 
 def _check_lifetime(authority: Authority, days: int) -> None:
