@@ -9,6 +9,7 @@ import yaml
 
 import ztransport as zt
 from tests.support import roles
+from tests.support.commands import ztransport
 from tests.support.durability.site import Server
 from tests.support.servers import PLAINTEXT, refused, running_server
 from tests.support.tree import ROOT
@@ -192,17 +193,27 @@ def test_the_declarations_that_a_file_loses_are_logged(source, config, caplog, m
 
 
 @pytest.mark.slow
-async def test_by_default_a_killed_broker_finds_its_private_store_again(tmp_path, config):
-    with closing(Server(tmp_path, ["broker", *config('credit_timeout = "1m"')])) as broker:
-        for offset in range(2):
-            with broker.running():
-                async with roles.client(broker.address) as peer:
-                    assert await publish(peer, "orders", b"tea") == offset
+async def test_a_private_store_with_the_default_name_opens_without_an_option(tmp_path, config):
+    words, log = ["broker", *config('credit_timeout = "1m"')], ""
+    for offset, options in enumerate([["--data-dir=broker.ztransport"], []]):
+        with closing(Server(tmp_path, [*words, *options])) as broker, broker.running():
+            async with roles.client(broker.address) as peer:
+                assert await publish(peer, "orders", b"tea") == offset
+        log += broker.log.read_text()
     store = tmp_path / "broker.ztransport"
     assert {path.stat().st_mode & 0o777 for path in store.iterdir()} == {0o600}
     assert store.stat().st_mode & 0o777 == 0o700
-    log = broker.log.read_text()
     assert (log.count("broker.ztransport"), log.count("credit_timeout is ignored")) == (1, 2)
+
+
+@pytest.mark.parametrize("folder", ["other.ztransport", "b0.ztransport"])
+def test_without_a_directory_no_store_is_created(folder, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / folder).mkdir()
+    done = ztransport("broker", *PLAINTEXT, "--node-id=b0")
+    assert done.returncode == 2
+    assert f"there is no store in {tmp_path}/b0.ztransport: give --data-dir" in done.stderr
+    assert list(tmp_path.rglob("*")) == [tmp_path / folder]
 
 
 @pytest.mark.parametrize(

@@ -43,9 +43,9 @@ liveness_timeout_ms = "1m"
 """)
 brokers = [
     server(f"broker --listen 127.0.0.1:0 --cluster post --node-id b0 --partitions 2 {TLS} --client-auth required"
-           " --queue-messages-max 3 --queue-bytes-max 1MiB --topics-max 8 --drain-timeout 1"),
+           " --queue-messages-max 3 --queue-bytes-max 1MiB --topics-max 8 --drain-timeout 1 --data-dir b0"),
     # Options win over variables, and those over files.
-    server("broker --config broker.toml --partitions 2 --end-with-stdin",
+    server("broker --config broker.toml --partitions 2 --end-with-stdin --data-dir b1",
            ZTRANSPORT_CLUSTER="post", ZTRANSPORT_PARTITIONS="3", ZTRANSPORT_QUEUE_MESSAGES_MAX="3"),
 ]  # fmt: skip
 addresses = [broker.ready["address"] for broker in brokers]

@@ -45,7 +45,7 @@ async def main():
     assert not gaps
 
 
-broker, inner = server("broker --listen 127.0.0.1:0")
+broker, inner = server("broker --data-dir store --listen 127.0.0.1:0")
 # On an address of its own, no other program takes a gateway's port during the restart.
 gateways = [gateway(number, f"127.0.{random.randint(1, 250)}.1:0") for number in range(2)]
 asyncio.run(main())

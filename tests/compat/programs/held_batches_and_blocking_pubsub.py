@@ -10,7 +10,7 @@ import ztransport.sync
 from ztransport import pubsub
 from ztransport.pubsub import sync as blocking
 
-words = "ztransport broker --cluster shop --plaintext --subscriber orders=shop --subscriber orders=shop#mailer"
+words = "ztransport broker --data-dir store --cluster shop --plaintext --subscriber orders=shop --subscriber orders=shop#mailer"
 broker = subprocess.Popen(words.split(), stdout=subprocess.PIPE)
 address = json.loads(broker.stdout.readline())["address"]
 ORDERS = [b"%d" % number for number in range(10)]

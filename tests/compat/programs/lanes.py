@@ -48,7 +48,10 @@ async def main():
         assert [int.from_bytes(one, "little") for one in offsets] == [0, 1]
 
 
-(slow, first), (other, second) = start("broker --node-id b0"), start("broker --node-id b1")
+(slow, first), (other, second) = (
+    start("broker --node-id b0 --data-dir b0"),
+    start("broker --node-id b1 --data-dir b1"),
+)
 gateway, address = start(f"gateway --broker {first} --broker {second}")
 try:
     asyncio.run(main())

@@ -13,7 +13,7 @@ with zt.open_node(None, cluster="post", node_id="billing", tls=None) as node:
         next(orders)
         os._exit(0)
 """
-words = "ztransport broker --listen 127.0.0.1:0 --cluster post --plaintext --subscriber-grace 5m --drain-timeout 1"
+words = "ztransport broker --data-dir store --listen 127.0.0.1:0 --cluster post --plaintext --subscriber-grace 5m --drain-timeout 1"
 broker = subprocess.Popen(words.split(), stdout=subprocess.PIPE)
 address = json.loads(broker.stdout.readline())["address"]
 subprocess.run([sys.executable, "-c", CRASH, address], check=True, timeout=100)

@@ -58,7 +58,10 @@ async def resume():
             parcels.acknowledge()
 
 
-(first, one), (second, other) = server("broker --node-id b0"), server("broker --node-id b1")
+(first, one), (second, other) = (
+    server("broker --node-id b0 --data-dir b0"),
+    server("broker --node-id b1 --data-dir b1"),
+)
 gateway, address = server(f"gateway --broker {one} --broker {other}")
 got = []
 trio.run(begin)

@@ -79,12 +79,14 @@ class Site(ExitStack):
     def _command(self, role, host):
         if not role.startswith("topic-"):
             return f"tests.stress.trial.programs {role} {host} {self.addresses[host]}"
-        brokers = [f"--broker {one}.zt.test:9100" for one in BROKERS if role == "topic-gateway"]
+        own = [f"--data-dir {host}.ztransport"]
+        if role == "topic-gateway":
+            own = [f"--broker {one}.zt.test:9100" for one in BROKERS]
         return (
             f"ztransport {role.removeprefix('topic-')} --listen 0.0.0.0:9100 --cluster jobs"
             f" --partitions 3 --node-id {role}-{host} --client-auth required --trust pki/ca.pem"
             f" --certificate-chain pki/{host}.chain.pem --private-key pki/{host}.key.pem "
-        ) + " ".join(brokers)
+        ) + " ".join(own)
 
     def start(self, host):
         # `ip netns exec` gives each process its own mounts, so only it sees these files.
