@@ -8,7 +8,7 @@ import threading
 from collections.abc import AsyncIterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import trio
 
@@ -30,7 +30,7 @@ async def in_trio_thread(manager: AbstractAsyncContextManager[Value]) -> AsyncIt
     def run() -> None:
         try:
             trio.run(hold)
-        except BaseException as error:  # noqa: BLE001 - the asyncio task raises it
+        except BaseException as error:
             exited.set_exception(error)
         else:
             exited.set_result(None)
@@ -40,7 +40,8 @@ async def in_trio_thread(manager: AbstractAsyncContextManager[Value]) -> AsyncIt
     # The context is empty, because an inherited one could say that the thread runs asyncio.
     threading.Thread(target=contextvars.Context().run, args=[run], name="trio", daemon=True).start()
     try:
-        await asyncio.wait([entering, exiting], return_when=asyncio.FIRST_COMPLETED)
+        either: list[asyncio.Future[Any]] = [entering, exiting]
+        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         if entered.done():
             yield entered.result()
     finally:
