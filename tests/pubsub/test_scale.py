@@ -17,7 +17,7 @@ from tests.support.waiting import until
 from ztransport.broker import OFFSET
 from ztransport.pubsub import Delivery, publish, subscribe
 from ztransport.pubsub._cursor import Cursor
-from ztransport.pubsub._lazy_delivery import LazyDelivery
+from ztransport.pubsub._delivery import LazyDelivery
 from ztransport.pubsub._positions import COPIED_PARTITIONS_MAX, TopicPosition
 from ztransport.pubsub._source import Source
 from ztransport.topics import Topics
@@ -88,7 +88,8 @@ async def test_each_delivery_keeps_its_own_position_however_many_partitions_ther
     for delivery in held:
         offsets[int(delivery.payload)] += 1
         assert delivery.position == b"*" + b"".join(OFFSET.pack(n) + topics.epoch for n in offsets)
-        assert type(delivery) is (LazyDelivery if extra > 0 else Delivery)
+        assert isinstance(delivery, LazyDelivery) == (extra > 0)
+        assert delivery.partition == int(delivery.payload)
 
 
 def test_held_positions_of_many_partitions_share_most_of_their_memory():

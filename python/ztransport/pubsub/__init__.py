@@ -13,7 +13,7 @@
 """
 
 from ztransport.pubsub._client import publish, subscribe
-from ztransport.pubsub._deliveries import Delivery
+from ztransport.pubsub._delivery import Delivery
 from ztransport.pubsub._subscriber import Subscriber
 
 __all__ = ["Delivery", "Subscriber", "publish", "subscribe"]

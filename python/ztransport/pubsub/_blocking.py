@@ -13,7 +13,8 @@ from itertools import islice
 from typing import Self
 
 from ztransport._base.public import public
-from ztransport.pubsub._deliveries import Delivery, Receipt, check_count
+from ztransport.pubsub._deliveries import Receipt, check_count
+from ztransport.pubsub._delivery import Delivery
 from ztransport.pubsub._read_ahead import ReadAhead
 from ztransport.sync._loop import acquire
 

@@ -4,29 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
 import ztransport as zt
-from ztransport._base.public import public
 from ztransport.pubsub._cursor import Cursor
+from ztransport.pubsub._delivery import Delivery
 from ztransport.pubsub._reader import Reader
 
 _logger = logging.getLogger("ztransport.pubsub")
-
-
-@public("ztransport.pubsub")
-class Delivery(NamedTuple):
-    """A message of a topic."""
-
-    payload: bytes
-    """What was published."""
-
-    offset: int
-    """Its number in its partition. Offsets begin again only in a new store."""
-
-    position: bytes
-    """The point after this message and all that came before it, at which `subscribe` can resume."""
-
 
 Receipt: TypeAlias = tuple[Delivery, Reader, Cursor]
 """What is needed to acknowledge a delivery: the delivery, its partition's reader, and the cursor of

@@ -19,7 +19,8 @@ from typing import Final
 
 import ztransport as zt
 from ztransport._broker.wire import DROPPED, MISROUTED
-from ztransport.pubsub._deliveries import Delivery, Outstanding, Receipt
+from ztransport.pubsub._deliveries import Outstanding, Receipt
+from ztransport.pubsub._delivery import Delivery
 from ztransport.pubsub._draining import end_in_drain
 from ztransport.pubsub._forgotten import watching_for_forgotten
 from ztransport.pubsub._merge import Merge

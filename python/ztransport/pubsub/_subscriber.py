@@ -7,7 +7,8 @@ from typing import Final, Self
 
 import ztransport as zt
 from ztransport._base.public import public
-from ztransport.pubsub._deliveries import Delivery, Outstanding, check_count
+from ztransport.pubsub._deliveries import Outstanding, check_count
+from ztransport.pubsub._delivery import Delivery
 from ztransport.pubsub._merge import Merge
 
 _ALL: Final = 2**62

@@ -25,7 +25,7 @@ from ztransport._base.buffers import snapshot
 from ztransport.config import check_seconds
 from ztransport.pubsub import _client
 from ztransport.pubsub._blocking import Subscriber
-from ztransport.pubsub._deliveries import Delivery
+from ztransport.pubsub._delivery import Delivery
 from ztransport.pubsub._lanes import threads
 from ztransport.pubsub._read_ahead import ReadAhead
 from ztransport.pubsub._routes import route
