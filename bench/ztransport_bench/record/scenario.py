@@ -89,6 +89,15 @@ class Scenario:
         """Whether the load is the built-in one of HTTP/1.1."""
         return self.custom.get("protocol") == "http"
 
+    def judges(self, rate: float | None) -> bool:
+        """Whether failures under this load, None for the closed loop, count at the user's rates.
+
+        An ordinary server may drop requests under a load that only the run has chosen.
+        """
+        if not (self.rates_asked and (self.program or self.is_http)):
+            return True
+        return rate in self.rates_asked
+
     @property
     def has_pids(self) -> bool:
         """Whether any target names its processes, so that its CPU time is known."""

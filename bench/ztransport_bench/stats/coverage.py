@@ -104,10 +104,11 @@ def fault(summary: Summary) -> str | None:
 
 def _required_scenes(summary: Summary) -> list[Scene]:
     """List the results that must be valid. The higher rates of `--rate auto` are meant to fail."""
+    scenes = [scene for scene in summary.scenes if summary.scenario.judges(scene.rate)]
     if not summary.scenario.is_rate_sweep:
-        return summary.scenes
+        return scenes
     # The rates ascend, so in reverse the lowest one overwrites the others.
-    lowest = {(scene.workload, scene.load): scene for scene in reversed(summary.scenes)}
+    lowest = {(scene.workload, scene.load): scene for scene in reversed(scenes)}
     return list(lowest.values())
 
 

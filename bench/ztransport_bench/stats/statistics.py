@@ -522,6 +522,10 @@ def _summarise_scene(run: Run, windows: Sequence[Window], limits: Limits) -> Sce
         lacks_blocks = _lacks_blocks(valid_blocks[variant], _count_blocks(by_variant[variant]))
         if lacks_blocks and rough_blocks[variant] > valid_blocks[variant]:
             is_rough = True
+        # If the baseline has failed, no block is usable either way. But a variant without any
+        # window would look as if it had failed too.
+        if _has_only_disturbed_windows(by_variant[variant]):
+            is_rough = True
     usable_blocks = rough_blocks if is_rough else valid_blocks
 
     generations = sorted({window.generation for window in windows})
@@ -623,6 +627,13 @@ def _count_usable_blocks(
         paired_rounds = rounds & usable_rounds.get(baseline, rounds)
         blocks[variant] = len({round_key.block for round_key in paired_rounds})
     return blocks
+
+
+def _has_only_disturbed_windows(windows: Sequence[Window]) -> bool:
+    """Whether a variant has windows without errors, but other work has disturbed each of them."""
+    if any(validity.counts(window, rough=False) for window in windows):
+        return False
+    return any(validity.counts(window, rough=True) for window in windows)
 
 
 def _count_blocks(windows: Sequence[Window]) -> int:

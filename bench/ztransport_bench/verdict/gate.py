@@ -83,10 +83,12 @@ def _list_findings(
 def _variants_with_losses(summary: Summary, rate: float) -> list[str]:
     """List the variants whose messages failed, except advisory ones."""
     scenario = summary.scenario
-    scenes = [*summary.scenes, *summary.sustained_loads] if summary.manifest["complete"] else []
-    if (
-        scenario.is_rate_sweep
-    ):  # A search for capacity overloads on purpose, above the rate that it finds.
+    scenes = []
+    if summary.manifest["complete"]:
+        scenes = [scene for scene in summary.scenes if scenario.judges(scene.rate)]
+        scenes += summary.sustained_loads
+    # A search for capacity overloads on purpose, above the rate that it finds.
+    if scenario.is_rate_sweep:
         scenes = [scene for scene in scenes if (scene.rate or 0) <= rate]
     names = list(crash_log.lost_calls(summary.manifest))
     for scene in scenes:

@@ -359,6 +359,8 @@ def failed_scenes(summary: Summary, variant: str, rate: float) -> list[Scene]:
         costs = scene.of(variant)
         if costs is None or (scene.rate or 0) > rate:
             continue
+        if not (summary.scenario.judges(scene.rate) or (scene.rate or 0) == rate):
+            continue
         # An overload can leave messages unfinished, but a closed loop cannot overload a server.
         is_stuck = costs.unfinished and scene.rate is None
         if costs.failed or not costs.completed or is_stuck:
