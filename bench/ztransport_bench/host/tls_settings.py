@@ -9,7 +9,9 @@ __all__ = [
     "ALPN",
     "CIPHERS",
     "CIPHER_SUITE",
+    "FALLBACK_GROUP",
     "GROUP",
+    "GROUP_TITLES",
     "NEGOTIATED",
     "SERVER_NAME",
     "VERSION",
@@ -29,6 +31,10 @@ CIPHERS = {
     "chacha20": "TLS_CHACHA20_POLY1305_SHA256",
 }
 GROUP = "X25519"
+FALLBACK_GROUP = "SECP256R1"
+"""The key exchange of the whole run if the user's server lacks `GROUP`."""
+GROUP_TITLES = {GROUP: "X25519", FALLBACK_GROUP: "P-256"}
+"""The names that people, OpenSSL and BoringSSL use. The keys are those of rustls and of records."""
 ALPN = "zt/1"
 NEGOTIATED = {"version": VERSION, "cipher_suite": CIPHER_SUITE, "group": GROUP}
 SERVER_NAME = "localhost"
@@ -60,6 +66,12 @@ class Files:
     bundle_path: str
     """Chain and key in one file, as HAProxy reads them."""
     cipher_suite: str = CIPHER_SUITE
+    group: str = GROUP
+
+    @property
+    def openssl_group(self) -> str:
+        """The key exchange as a proxy's configuration names it."""
+        return GROUP_TITLES[self.group]
 
 
 def new_pems(*hosts: str) -> dict[str, bytes]:
@@ -86,13 +98,14 @@ def write(directory: Path, pems: dict[str, bytes], cipher_suite: str = CIPHER_SU
     return Files(chain, key, trust, bundle, cipher_suite)
 
 
-def confine_openssl(directory: Path, cipher_suite: str) -> dict[str, str]:
+def confine_openssl(directory: Path, files: Files) -> dict[str, str]:
     """Return the variables under which OpenSSL offers only the run's suite and group.
 
     Python has no call for that, and a library may make its own contexts. Raises OSError.
     """
     file = directory / "openssl.cnf"
-    file.write_text(_OPENSSL_CONFIGURATION.format(suite=cipher_suite, group=GROUP))
+    text = _OPENSSL_CONFIGURATION.format(suite=files.cipher_suite, group=files.openssl_group)
+    file.write_text(text)
     return {"OPENSSL_CONF": str(file)}
 
 

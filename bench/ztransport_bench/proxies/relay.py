@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ztransport_bench.host import generator
 from ztransport_bench.host.environment import tls_library
-from ztransport_bench.host.tls_settings import GROUP, SERVER_NAME, Files
+from ztransport_bench.host.tls_settings import SERVER_NAME, Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool
 
 __all__ = ["RELAY", "delaying"]
@@ -41,7 +41,7 @@ def _leg(leg: Leg, files: Files) -> dict[str, object]:
         "server_name": SERVER_NAME,
         "require_client_certificate": leg.mutual,
         "cipher_suites": [files.cipher_suite],
-        "groups": [GROUP],
+        "groups": [files.group],
     }
     return {
         "listen": leg.listen,

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from ztransport_bench.host.tls_settings import GROUP, VERSION, Files
+from ztransport_bench.host.tls_settings import VERSION, Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool, first_usable, on_path, said_by
 
 __all__ = ["STUNNEL"]
@@ -67,7 +67,7 @@ def configure(_: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
             key=files.key_path,
             version=VERSION,
             suite=files.cipher_suite,
-            group=GROUP,
+            group=files.openssl_group,
         )
         for leg in legs
     )

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from ztransport_bench.host.errors import BenchError, ClientError, InvalidMeasurement
+from ztransport_bench.host.tls_settings import FALLBACK_GROUP, GROUP
 from ztransport_bench.plan import command_option
 from ztransport_bench.plan.targets import HTTP, TCP, ZT
 from ztransport_bench.plan.variants import MTLS, PLAIN, TLS, Hop, Variant
@@ -49,6 +50,10 @@ _AS_SUBJECT = (
 _GREETING = "check that your client begins TLS before any greeting if server.is_proxied"
 
 
+class GroupChanged(Exception):
+    """The load now offers `FALLBACK_GROUP`, so all variants must start again with it."""
+
+
 @dataclass(slots=True)
 class Verifier:
     """Verifies the running variants of a session, and keeps what their captures show."""
@@ -67,7 +72,8 @@ class Verifier:
         """Check a variant whose TLS must have the `wanted` parameters.
 
         Raises BenchError if it does not answer, or if its command encrypts wrongly, and
-        InvalidMeasurement if its wire differs from the plan for another reason.
+        InvalidMeasurement if its wire differs from the plan for another reason. Raises
+        GroupChanged if its command needs the other key exchange.
         """
         first, *others = entries
         for entry in others:
@@ -79,8 +85,27 @@ class Verifier:
             else:
                 self._verify_outer_hop(spec, wanted)
         except BenchError:
+            if wanted["group"] == GROUP and self._answers_with_fallback_group(spec):
+                raise GroupChanged from None
             self.hosts.broker.note_failure(variant)
             raise
+
+    def _answers_with_fallback_group(self, spec: Asked) -> bool:
+        """Try the other key exchange, if the user's server has refused the usual one.
+
+        The load keeps it either way, because the run ends unless this succeeds. To offer both at
+        once would cost only such a server a second ClientHello.
+        """
+        if not spec.work.commands or spec.variant.has_front:
+            return False
+        if not self.hosts.generators[0].entry_refuses(spec.variant, GROUP):
+            return False
+        for agent in self.hosts.all:
+            agent.use_group(FALLBACK_GROUP)
+        try:
+            return bool(self._measure(spec)["completed"])
+        except BenchError:
+            return False
 
     def _calls(self, variant: Variant, entry: Entry) -> Asked:
         work = self.work

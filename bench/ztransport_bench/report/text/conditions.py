@@ -6,6 +6,7 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 
+from ztransport_bench.host.tls_settings import GROUP_TITLES
 from ztransport_bench.plan.variants import AUTO, GATEWAY_TLS
 from ztransport_bench.record import Record, origin, processors
 from ztransport_bench.record.scenario import Scenario, scenario_of
@@ -102,7 +103,7 @@ def tls_parameters(manifest: Record) -> str:
         return ""
     names = [cipher.replace("AES-GCM", "AES-128").removesuffix("-GCM")]
     if group := manifest["negotiated"].get("group"):
-        names.append(group)
+        names.append(GROUP_TITLES.get(group, group))
     return f"All TLS is 1.3, with {words.listed(names)}."
 
 

@@ -31,7 +31,7 @@ SUITES = {
     0x1302: "TLS_AES_256_GCM_SHA384",
     0x1303: "TLS_CHACHA20_POLY1305_SHA256",
 }
-GROUPS = {0x001D: tls_settings.GROUP, 0x0017: "secp256r1", 0x11EC: "X25519MLKEM768"}
+GROUPS = {0x001D: tls_settings.GROUP, 0x0017: tls_settings.FALLBACK_GROUP, 0x11EC: "X25519MLKEM768"}
 
 
 def server_hello(captured: bytes) -> dict[str, str] | None:
