@@ -9,10 +9,11 @@ object per line, each describing a measurement window, and exits at EOF. The key
 - ``protocol``: ``zt/1``, or ``grpc`` for unary calls of the method ``subject``; ``redials``, to
   replace a connection that the server retires or that is lost.
 - ``protocol`` ``http`` is HTTP/1.1, with a ``subject`` such as ``GET /items`` and ``metadata`` as
-  headers. It has ``connections`` times ``window`` sockets with one request each, and always
-  redials. Without ``cipher_suites`` and ``groups``, it also offers TLS 1.2. 2xx and 304 succeed;
-  3xx, 4xx and 503 are rejections, and other statuses fail. A reply's head may have 64 KiB, and its
-  body 256 MiB.
+  headers. It has ``connections`` clients, each with a pool of up to ``window`` sockets that it
+  dials on demand. A warm-up begins with a burst that fills the pools. The clients close one socket
+  for every ``requests_per_connection``. Without ``cipher_suites`` and ``groups``, it also offers
+  TLS 1.2. 2xx and 304 succeed; 3xx, 4xx and 503 are rejections, and other statuses fail. A reply's
+  head may have 64 KiB, and its body 256 MiB.
 - ``pattern``: ``request`` calls ``subject`` and expects its payload back; ``connect`` does so once
   on each of many new connections; ``publish`` sends to the topic ``subject`` of a broker, from
   ``publishers`` connections to ``subscribers`` ones, and counts deliveries.
@@ -24,10 +25,10 @@ object per line, each describing a measurement window, and exits at EOF. The key
   open for later windows, which warm up for ``kept_warm_up_s``; ``gated``, to wait for a line of
   input after ``begin`` and after ``end``.
 - ``load``: ``{"mode": "closed"}`` keeps ``window`` operations in flight on each connection, and
-  ends after ``calls_max``. ``{"mode": "open", "rate": …, "arrivals": "constant" or "poisson",
-  "seed": …}`` schedules every send before the window begins. ``in_flight_max`` and the receiver's
-  credit limit the operations in flight; a send that they delay keeps its scheduled time, and counts
-  in ``in_flight_capped``.
+  ends after ``calls_max``, but not before ``calls_min``. ``{"mode": "open", "rate": …, "arrivals":
+  "constant" or "poisson", "seed": …}`` schedules every send before the window begins.
+  ``in_flight_max`` and the receiver's credit limit the operations in flight; a send that they delay
+  keeps its scheduled time, and counts in ``in_flight_capped``.
 - ``probe_after_s``: if operations are in flight this long after the end, three more start. The
   result's ``silent_s`` is the time from then until any operation completed.
 
@@ -43,6 +44,8 @@ operations have ended, and then ``{"event": "result", …}`` with these keys:
   five). Without ``redials``, the warm-up's errors count too, except overload and statuses.
 - ``seconds`` from begin to end, ``in_flight_capped``, ``in_flight_mean`` (by Little's law), and the
   ``negotiated`` TLS parameters.
+- For HTTP, the connections that were ``opened``, those of them that were ``reopened`` after the
+  server had ended one, and the requests that were ``repeated`` because of such an end.
 - ``histograms`` of nanoseconds, in base64 for `histograms.Histogram`: ``response`` from the
   scheduled send to completion, ``service`` from the actual send, and ``send_delay`` for the
   generator's own lateness.

@@ -43,7 +43,6 @@ CLIENT_PATTERNS = ("request", "gateway", "cluster")
 CLIENT_IN_FLIGHT = 16
 COMMAND_PATTERNS = ("request", "connect", GRPC)
 """The patterns that need neither ztransport's gateway nor its queues."""
-HTTP_CONNECTIONS = 64
 _HTTP_CALL = re.compile(r"[A-Z]+ /[!-~]*")
 _LIKE_HTTP = re.compile(r"(?is)\S+\s.*|/[^.]*|https?://.*|get|head|post|put|patch|delete")
 """What a user may write for an HTTP request, and is unlikely to mean as any other call."""
@@ -142,11 +141,12 @@ def _http_load(settings: Settings, pattern: str) -> Workload:
     )
     if pattern == "connect":
         return load
-    counts = {settings.count(name, 1, CONNECTIONS_MAX) for name in ("connections", "in_flight")}
-    connections, *others = [count for count in counts if count] or [HTTP_CONNECTIONS]
-    if others:
+    settings.count("in_flight", 1, CONNECTIONS_MAX)  # Each request in flight needs a connection.
+    if settings.connections is None:
+        return load  # One client, with a pool of `window` connections.
+    if load.window_is_fixed and load.window > 1:
         raise BenchError("HTTP/1.1 has one request on each connection: leave out --in-flight")
-    return dataclasses.replace(load, connections=connections, window=1, window_is_fixed=True)
+    return dataclasses.replace(load, window=1, window_is_fixed=True)
 
 
 def _client_load(

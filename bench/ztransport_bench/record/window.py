@@ -72,6 +72,10 @@ class Window:
     bytes: int | None = None
     in_flight_capped: int | None = None
     """The sends that had to wait for the server."""
+    opened: int | None = None
+    """The connections that the HTTP load opened."""
+    reopened: int = 0
+    repeated: int = 0
     silent_s: float = 0
     is_answered: bool = True
     errors: Mapping[str, int]

@@ -174,6 +174,7 @@ def _footer(result: Result, tables: Sequence[RankedTable], notes: Sequence[str])
     has_latency = not (result.sizes or summary.scenario.is_rate_sweep)
     setting = [
         summary_warnings.no_loss(summary, watched),
+        *handshake_notes.ended_connections(result),
         *conditions.brief_setting(relevant, sweep, tabulated),
     ]
     remarks = list(handshake_notes.key_exchange(summary.manifest, tabulated))

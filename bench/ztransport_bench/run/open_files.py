@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.plan.targets import GRPC
+from ztransport_bench.plan.targets import GRPC, HTTP
 from ztransport_bench.plan.workloads import Profile, Workload
 from ztransport_bench.proxies.model import SPARE_DESCRIPTORS
 
@@ -29,5 +29,6 @@ def require_enough(profile: Profile, limit: int) -> None:
 
 def _connections(work: Workload, *, has_proxy: bool) -> int:
     """Count a workload's connections at one time. For gRPC, nginx opens one for each call."""
-    has_one_for_each_call = work.pattern == "connect" or (work.protocol == GRPC and has_proxy)
+    is_proxied_grpc = work.protocol == GRPC and has_proxy
+    has_one_for_each_call = work.pattern == "connect" or work.wire == HTTP or is_proxied_grpc
     return work.in_flight if has_one_for_each_call else work.senders + work.subscribers

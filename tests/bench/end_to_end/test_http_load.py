@@ -170,15 +170,38 @@ def test_a_server_that_serves_one_connection_at_a_time_gets_no_idle_ones(securit
     assert [counts(result) for result in results] == [(results[0]["sent"], {})] * 2
 
 
-@pytest.mark.parametrize(("reply", "accepted"), [(OK, 8), (CLOSING, 3)])
-def test_a_warm_up_opens_the_other_connections_only_if_the_first_stays_open(reply, accepted):
-    with serving(replying(reply, closes=reply == CLOSING)) as server:
-        # The warm-up is too short for any request but the first.
-        load = {"mode": "open", "rate": 1_000, "arrivals": "constant"}
-        result = measure(server.port, connections=8, load=load, warm_up_s=1e-4, seconds=0.002)
-        assert counts(result) == (2, {})
-        measure(server.port, connections=1, calls_max=1)  # The server accepts it after all others.
-    assert server.accepted == accepted + 1
+@pytest.mark.parametrize(
+    ("clients", "pool_size", "filled"), [(8, 1, 8), (100, 1, 100), (1, 64, 12), (1, 4, 4)]
+)
+def test_a_warm_up_fills_the_pools_with_one_request_on_each_connection(clients, pool_size, filled):
+    load = {"mode": "open", "rate": 100, "arrivals": "constant"}
+    options = {"connections": clients, "window": pool_size, "load": load, "seconds": 0.02}
+    with serving(replying(OK)) as server:
+        result = measure(server.port, warm_up_s=1e-4, **options)  # It has time for no other.
+    assert (counts(result), result["opened"]) == ((2, {}), 0)
+    assert server.accepted == server.connections == filled
+    assert len(server.requests) == filled + 2
+
+
+def test_a_window_counts_the_connections_that_replace_those_of_the_server(security):
+    context, options = security
+    with serving(replying(CLOSING, closes=True), context) as server:
+        result = measure(server.port, connections=1, **options)
+    assert (result["opened"], result["reopened"], result["repeated"]) == (19, 19, 0)
+
+
+@pytest.mark.parametrize(("requests", "connections"), [(1, 20), (5, 4), (20, 1)])
+def test_the_clients_close_one_connection_for_so_many_requests(requests, connections):
+    with serving(replying(OK)) as server:
+        result = measure(server.port, connections=1, requests_per_connection=requests)
+    assert (counts(result), server.connections) == ((20, {}), connections)
+    assert result["reopened"] == 0
+
+
+def test_a_closed_loop_makes_its_least_calls_although_its_time_is_over():
+    with serving(replying(OK)) as server:
+        result = measure(server.port, connections=1, calls_min=3, seconds=1e-6)
+    assert counts(result) == (3, {})
 
 
 def test_one_closing_reply_does_not_end_keep_alive():
@@ -196,14 +219,12 @@ def test_one_closing_reply_does_not_end_keep_alive():
 @pytest.mark.parametrize(
     ("method", "reads", "expected"),
     [
-        ("GET", False, (4, {})),
-        ("POST", False, (2, {"ConnectionLost": 2})),
-        ("GET", True, (2, {"ConnectionLost": 2})),
+        ("GET", False, (4, {}, 3)),
+        ("GET", True, (4, {}, 3)),
+        ("POST", False, (2, {"ConnectionLost": 2}, 0)),
     ],
 )
-def test_only_an_idempotent_request_that_the_server_has_not_read_is_repeated(
-    method, reads, expected
-):
+def test_only_an_idempotent_request_is_repeated_when_its_connection_ends(method, reads, expected):
     def drop_second(client):
         requests = client.requests()
         if next(requests, None):
@@ -215,7 +236,14 @@ def test_only_an_idempotent_request_that_the_server_has_not_read_is_repeated(
 
     with serving(drop_second) as server:
         result = measure(server.port, subject=f"{method} /", connections=1, calls_max=4)
-    assert counts(result) == expected
+    assert (*counts(result), result["repeated"]) == expected
+
+
+def test_a_request_is_repeated_only_once():
+    with serving(lambda client: next(client.requests(), None)) as server:
+        result = measure(server.port, connections=1, calls_max=2)
+    # Only the first request has found an open connection.
+    assert (*counts(result), result["repeated"]) == (0, {"ConnectionLost": 2}, 1)
 
 
 def test_a_connection_that_the_server_closes_as_idle_costs_no_request():

@@ -82,11 +82,11 @@ def test_the_summary_and_the_conditions_name_a_guided_build_that_was_measured(
 
 
 def test_a_command_is_called_by_its_program_and_its_http_load_is_described():
-    assert lines_of(uvicorn_run())[:2] == [
-        "What TLS costs uvicorn on this machine",
-        "64 connections send GET /items. All TLS is 1.3, with AES-128 and X25519.",
-    ]
     text = text_of(uvicorn_run())
+    assert text.startswith(
+        "What TLS costs uvicorn on this machine "
+        "64 HTTP/1.1 connections send GET /items. All TLS is 1.3, with AES-128 and X25519."
+    )
     assert "Use TLS in uvicorn. It adds 50 % ±2 to the CPU time, and nginx adds 100 % ±3." in text
     assert "No request failed. uvicorn and nginx shared one core" in text
 
@@ -140,7 +140,8 @@ def test_the_title_names_only_a_tls_that_was_measured(costs, custom, title):
 
 
 def test_the_cpu_column_has_the_servers_share_and_the_proxys():
-    _, _, _, groups, headings, plain, tls, nginx, *_ = lines_of(uvicorn_run())
+    lines = lines_of(uvicorn_run())
+    groups, headings, plain, tls, nginx, *_ = lines[lines.index("") + 1 :]
     assert groups.endswith("CPU µs a request")
     assert headings.endswith("uvicorn + proxy")
     edge = headings.index(" + proxy")

@@ -8,7 +8,7 @@ from ztransport_bench.plan.workloads import load_workloads
 from ztransport_bench.record import origin
 from ztransport_bench.report import selection
 from ztransport_bench.report.format import words
-from ztransport_bench.report.text import conditions, size_tables
+from ztransport_bench.report.text import conditions, handshake_notes, size_tables
 from ztransport_bench.result import Result
 from ztransport_bench.stats import scene_names
 from ztransport_bench.stats import statistics as st
@@ -88,6 +88,7 @@ def subtitle(result: Result) -> str:
     sentences = [f"{_load(result)}."]
     if sweep.is_echo and summary.scenes:
         sentences.append("The server only echoes.")
+    sentences += handshake_notes.counted(result)
     if sweep.program:
         sentences.append(conditions.tls_parameters(summary.manifest))
     return " ".join(sentences).strip()
@@ -114,8 +115,9 @@ def _http_load(result: Result) -> str:
     elif work["payload_bytes"]:
         request += f" with {shown_size(work['payload_bytes'])}"
     if work["pattern"] == "connect":
-        return f"Each new connection sends {request}"
-    count = work["connections"]
-    return (
-        f"{count:,} connections send {request}" if count > 1 else f"One connection sends {request}"
-    )
+        return f"Each new HTTP/1.1 connection sends {request}"
+    if work["connections"] > 1:
+        return f"{work['connections']:,} HTTP/1.1 connections send {request}"
+    if work["window"] > 1:
+        return f"A pool of HTTP/1.1 connections sends {request}"
+    return f"One HTTP/1.1 connection sends {request}"

@@ -110,12 +110,6 @@ impl Connection {
         }
     }
 
-    /// Whether the server's kernel has answered with a reset, as it does to bytes that the server
-    /// has not read before closing.
-    pub(super) fn is_reset(&self) -> bool {
-        self.error.is_some() || self.socket.take_error().is_ok_and(|error| error.is_some())
-    }
-
     pub(super) fn send(&mut self, head: Bytes, body: Bytes, poller: &OwnedFd) {
         match &mut self.session {
             Some(session) => {

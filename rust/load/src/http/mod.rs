@@ -6,61 +6,57 @@ mod reply;
 #[cfg(test)]
 mod reply_tests;
 mod request;
+mod slots;
 mod status;
 mod tls;
 
-use std::collections::VecDeque;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{Rng, SeedableRng};
 use ztransport_engine::{Batch, Engine};
 
 use self::connection::{Connection, Fault};
 use self::pool::Pool;
 use self::reply::{Progress, Reply};
 use self::request::Template;
+use self::slots::Slots;
 use crate::clock::now_nanos;
 use crate::names;
-use crate::pattern::{CALL_TIMEOUT, InFlight, Negotiated, OwnSockets, Pattern, SendResult};
+use crate::pattern::{CALL_TIMEOUT, Churn, InFlight, Negotiated, OwnSockets, Pattern, SendResult};
 use crate::spec::{Kind, Load, Spec, Target};
 use crate::window::Window;
 
 const TIMEOUT_NANOS: u64 = CALL_TIMEOUT.as_nanos() as u64;
-/// The shortest time after which common servers close an idle connection.
-const IDLE_NANOS_MIN: u64 = 1_000_000_000;
+/// A stall of the server, in seconds, for which a burst opens enough connections.
+const STALL_S: f64 = 0.1;
+/// The requests of a burst at any rate, since two requests overlap now and then.
+const BURST_MIN: usize = 2;
 
 /// A request in flight, and its reply so far.
 struct Exchange {
     operation: InFlight,
     body: Bytes,
     reply: Reply,
-    /// How long its connection had been idle; `None` if that was dialled for this request.
-    idle_nanos: Option<u64>,
-}
-
-/// Whether connections outlast a request.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum KeepAlive {
-    /// No reply has arrived yet.
-    Unknown,
-    Yes,
-    /// The server has closed its connection after each reply so far.
-    Refused,
-    /// The load has a new connection for each request.
-    Unwanted,
+    /// Whether its connection was open before, so that the server may just have closed it.
+    is_reused: bool,
+    /// Whether the client closes the connection after the reply.
+    is_last: bool,
 }
 
 pub(crate) struct Http {
     pool: Pool,
-    /// The request in flight at each place of the pool.
+    slots: Slots,
+    /// The request in flight in each slot.
     exchanges: Vec<Option<Exchange>>,
-    /// The places without a request, and since when. The one that has waited longest is first.
-    free: VecDeque<(usize, u64)>,
-    places_max: usize,
     template: Template,
     host_header: String,
-    keep_alive: KeepAlive,
+    /// The clients close one connection for so many requests; `None` if they keep them all.
+    requests_per_connection: Option<u64>,
+    /// Counts the requests of all clients, so that a short window has its share of handshakes.
+    sent: u64,
     /// No request times out before this time.
     deadline: Option<u64>,
 }
@@ -78,27 +74,13 @@ impl Http {
         Ok(Http {
             template: Template::new(&spec.subject, &spec.metadata, host_header)?,
             pool: Pool::new(&target.addresses, client)?,
-            exchanges: Vec::new(),
-            free: VecDeque::new(),
-            places_max: 0,
+            slots: Slots::new(),
+            exchanges: vec![None],
             host_header: host_header.to_owned(),
-            keep_alive: match spec.pattern {
-                Kind::Connect => KeepAlive::Unwanted,
-                _ => KeepAlive::Unknown,
-            },
+            requests_per_connection: None,
+            sent: 0,
             deadline: None,
         })
-    }
-
-    /// Takes a place without a request, and returns since when it has had none.
-    fn take_place(&mut self, now: u64) -> Option<(usize, u64)> {
-        let count = self.exchanges.len();
-        if self.free.is_empty() && count < self.places_max {
-            self.exchanges.push(None);
-            self.pool.resize(count + 1);
-            return Some((count, now));
-        }
-        self.free.pop_front()
     }
 
     fn write_request(&mut self, number: usize, body: &Bytes) -> Result<(), Fault> {
@@ -108,7 +90,7 @@ impl Http {
 
     fn serve(&mut self, number: usize, window: &mut Window) {
         let Some(exchange) = &mut self.exchanges[number] else {
-            // If a handshake fails here, the place's next request dials again and reports that.
+            // If a handshake fails here, the slot's next request dials again and reports that.
             let _ = self.pool.serve_unasked(number);
             return;
         };
@@ -119,7 +101,7 @@ impl Http {
             }
             (Progress::Partial, Ok(())) => {}
             (Progress::Partial, Err(fault)) => {
-                if let Err(fault) = self.repeat_if_stale(number, fault) {
+                if let Err(fault) = self.repeat_if_reused(number, fault) {
                     self.fail(number, fault, window);
                 }
             }
@@ -127,53 +109,32 @@ impl Http {
     }
 
     fn complete(&mut self, number: usize, is_reusable: bool, window: &mut Window) {
-        let now = now_nanos();
-        if let Some(exchange) = self.exchanges[number].take() {
-            status::record(&exchange.reply, exchange.operation, window, now);
-        }
-        self.free.push_back((number, now));
-        match (self.keep_alive, is_reusable) {
-            (KeepAlive::Unknown | KeepAlive::Refused, true) => self.keep_alive = KeepAlive::Yes,
-            (KeepAlive::Unknown, false) => {
-                // Such a server may serve one connection at a time, as gunicorn's default worker
-                // does, and would then wait for a request on an idle one.
-                self.keep_alive = KeepAlive::Refused;
-                self.close_idle();
-            }
-            _ => {}
-        }
-        let is_kept = is_reusable && self.keep_alive == KeepAlive::Yes;
-        if !is_kept || self.pool.get(number).is_some_and(Connection::has_output) {
+        let Some(exchange) = self.exchanges[number].take() else {
+            return;
+        };
+        status::record(&exchange.reply, exchange.operation, window, now_nanos());
+        self.slots.release(number);
+        if exchange.is_last || self.pool.get(number).is_some_and(Connection::has_output) {
             self.pool.close(number);
+        } else if !is_reusable {
+            self.pool.close_ended(number);
         }
     }
 
-    fn close_idle(&mut self) {
-        for &(number, _) in &self.free {
-            self.pool.close(number);
-        }
-    }
-
-    /// Repeats a request on a new connection, if the server has closed the old one as idle just
-    /// when it was sent (RFC 9112 section 9.3.1). Otherwise returns `fault`.
-    ///
-    /// A server that reads a request from a busy connection and then drops it has failed, which a
-    /// repetition would hide.
-    fn repeat_if_stale(&mut self, number: usize, fault: Fault) -> Result<(), Fault> {
-        let (Some(exchange), Some(connection)) =
-            (&mut self.exchanges[number], self.pool.get(number))
-        else {
+    /// Repeats an idempotent request on a new connection, if a reused one has ended before any
+    /// reply (RFC 9112 section 9.3.1). Otherwise returns `fault`.
+    fn repeat_if_reused(&mut self, number: usize, fault: Fault) -> Result<(), Fault> {
+        let Some(exchange) = &mut self.exchanges[number] else {
             return Err(fault);
         };
         let is_unanswered = fault.name == names::LOST && !exchange.reply.has_begun();
-        let idle_nanos = exchange.idle_nanos.take();
-        let is_stale =
-            idle_nanos.is_some_and(|idle| idle >= IDLE_NANOS_MIN || connection.is_reset());
-        if !(is_unanswered && is_stale && self.template.is_idempotent()) {
+        if !(is_unanswered && exchange.is_reused && self.template.is_idempotent()) {
             return Err(fault);
         }
+        exchange.is_reused = false;
         let body = exchange.body.clone();
-        self.pool.close(number);
+        self.pool.churn.repeated += 1;
+        self.pool.close_ended(number);
         self.write_request(number, &body)
     }
 
@@ -186,7 +147,7 @@ impl Http {
     fn abandon(&mut self, number: usize) {
         self.exchanges[number] = None;
         self.pool.close(number);
-        self.free.push_back((number, now_nanos()));
+        self.slots.release(number);
     }
 
     /// Fails the requests that have timed out, and finds the next deadline.
@@ -208,37 +169,54 @@ impl Http {
 }
 
 impl Pattern for Http {
-    /// Also replaces the connections that the server has closed since the previous window.
     fn begin(&mut self, spec: &Spec) -> Result<(), String> {
         self.template = Template::new(&spec.subject, &spec.metadata, &self.host_header)?;
-        let count = spec.connections * spec.window;
-        self.places_max = match (spec.pattern, spec.load) {
+        let pool_size = match (spec.pattern, spec.load) {
             (Kind::Connect, Load::Open { .. }) => usize::MAX,
-            _ => count,
+            _ => spec.window,
         };
-        self.exchanges.resize_with(count, || None);
-        self.pool.resize(count);
-        // The places keep their order, in which a server also accepts their connections.
-        let now = now_nanos();
-        let mut since = vec![now; count];
-        for (number, time) in self.free.drain(..).filter(|&(number, _)| number < count) {
-            since[number] = time;
+        self.slots.begin(spec.connections, pool_size);
+        self.requests_per_connection = match spec.pattern {
+            Kind::Connect => Some(1),
+            _ => spec.requests_per_connection,
+        };
+        // A window may be shorter than a connection's life. So the count starts at random, but at
+        // the same value for all windows with these arrivals.
+        if let Load::Open { seed, .. } = spec.load {
+            self.sent = Xoshiro256PlusPlus::seed_from_u64(seed).next_u32().into();
         }
-        self.free.extend(since.into_iter().enumerate());
-        match self.keep_alive {
-            KeepAlive::Unknown | KeepAlive::Yes => self.pool.fill()?,
-            KeepAlive::Refused | KeepAlive::Unwanted => self.close_idle(),
+        self.pool.forget_ended();
+        if self.requests_per_connection == Some(1) {
+            self.pool.close(0); // The connection that has shown that the server can be reached.
         }
         Ok(())
     }
 
-    fn send(&mut self, _: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> SendResult {
-        let Some((number, idle_since)) = self.take_place(now) else {
+    fn prepare_burst(&mut self, spec: &Spec) -> usize {
+        if self.requests_per_connection == Some(1) {
+            return 0;
+        }
+        self.slots.reserve(match spec.load {
+            Load::Closed {} => spec.window,
+            Load::Open { rate, .. } => BURST_MIN + (rate * STALL_S) as usize,
+        })
+    }
+
+    fn send(&mut self, _: &mut Engine, payload: &Bytes, intended: u64, _: u64) -> SendResult {
+        let Some(number) = self.slots.take() else {
             return SendResult::AtCapacity;
         };
+        if number >= self.exchanges.len() {
+            self.exchanges.resize_with(number + 1, || None);
+            self.pool.resize(number + 1);
+        }
         // Each send is a system call here, so the time that a batch of sends shares is too early.
         let sent = now_nanos();
-        let idle_nanos = self.pool.get(number).map(|_| sent - idle_since);
+        let is_reused = self.pool.get(number).is_some();
+        self.sent += 1;
+        let is_last = self
+            .requests_per_connection
+            .is_some_and(|count| self.sent.is_multiple_of(count));
         if let Err(fault) = self.write_request(number, payload) {
             self.abandon(number);
             return SendResult::Refused(fault.name);
@@ -252,7 +230,8 @@ impl Pattern for Http {
             },
             body: payload.clone(),
             reply: Reply::new(self.template.is_head()),
-            idle_nanos,
+            is_reused,
+            is_last,
         });
         self.deadline.get_or_insert(sent + TIMEOUT_NANOS);
         SendResult::Sent
@@ -278,6 +257,10 @@ impl Pattern for Http {
 
     fn negotiated(&self) -> Option<Negotiated> {
         self.pool.negotiated.clone()
+    }
+
+    fn take_churn(&mut self) -> Option<Churn> {
+        Some(std::mem::take(&mut self.pool.churn))
     }
 }
 

@@ -1,7 +1,6 @@
-//! The connections of the HTTP load to one server, and the opening of them before a measurement.
+//! The connections of the HTTP load to one server.
 
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
@@ -12,26 +11,24 @@ use super::connection::{Connection, Fault};
 use super::reply::Reply;
 use super::tls;
 use crate::clock::now_nanos;
-use crate::connections::DIALS_AT_ONCE_MAX;
 use crate::names;
-use crate::pattern::{CALL_TIMEOUT, Negotiated};
+use crate::pattern::{CALL_TIMEOUT, Churn, Negotiated};
 
 const READ_BYTES_MAX: usize = 128 << 10;
 const EVENTS_MAX: usize = 256;
-/// How long to wait for any further handshake to end, beyond twice the time that the first took. A
-/// server that serves one connection at a time completes no second one.
-const PATIENCE: Duration = Duration::from_millis(250);
 
-/// Numbered places, each of which has a connection or gets one with its next request.
+/// Numbered slots, each of which has a connection or gets one with its next request.
 pub(super) struct Pool {
     connections: Vec<Option<Connection>>,
+    /// Whether the server has ended the connection that each slot lacks.
+    was_ended: Vec<bool>,
     address: SocketAddr,
     client: Option<tls::Client>,
     /// A level-triggered epoll descriptor, whose tokens are the connections' numbers.
     poller: OwnedFd,
     events: Vec<epoll::Event>,
     buffer: Vec<u8>,
-    patience: Duration,
+    pub(super) churn: Churn,
     pub(super) negotiated: Option<Negotiated>,
 }
 
@@ -47,20 +44,17 @@ impl Pool {
             .ok_or_else(|| failed(&"the host name does not resolve"))?;
         let mut pool = Pool {
             connections: vec![None],
+            was_ended: vec![false],
             address,
             client,
             poller: epoll::create(epoll::CreateFlags::CLOEXEC).map_err(|error| failed(&error))?,
             events: Vec::with_capacity(EVENTS_MAX),
             buffer: vec![0; READ_BYTES_MAX],
-            patience: CALL_TIMEOUT,
+            churn: Churn::default(),
             negotiated: None,
         };
-        let begun = now_nanos();
-        let fault = match pool.establish(0..1) {
-            Ok(true) => {
-                pool.patience = PATIENCE + Duration::from_nanos(2 * (now_nanos() - begun));
-                return Ok(pool);
-            }
+        let fault = match pool.establish_first() {
+            Ok(true) => return Ok(pool),
             Ok(false) => pool.timed_out(),
             Err(fault) => fault,
         };
@@ -90,6 +84,7 @@ impl Pool {
 
     pub(super) fn resize(&mut self, count: usize) {
         self.connections.resize_with(count, || None);
+        self.was_ended.resize(count, false);
     }
 
     pub(super) fn get(&self, number: usize) -> Option<&Connection> {
@@ -100,41 +95,33 @@ impl Pool {
         self.connections[number] = None;
     }
 
-    /// Gives each place an established connection, as far as the server accepts them while idle.
-    /// Nothing may be in flight.
-    pub(super) fn fill(&mut self) -> Result<(), Fault> {
-        let count = self.connections.len();
-        for _ in 0..count.div_ceil(EVENTS_MAX) {
-            self.serve_idle(Duration::ZERO)?; // The server may have closed some meanwhile.
+    /// Closes a connection that the server has ended, or has announced to end.
+    pub(super) fn close_ended(&mut self, number: usize) {
+        if self.connections[number].take().is_some() {
+            self.was_ended[number] = true;
         }
-        for first in (0..count).step_by(DIALS_AT_ONCE_MAX) {
-            if !self.establish(first..count.min(first + DIALS_AT_ONCE_MAX))? {
-                break;
-            }
-        }
-        Ok(())
     }
 
-    /// Dials the missing connections, and returns whether their handshakes ended in time.
-    fn establish(&mut self, numbers: Range<usize>) -> Result<bool, Fault> {
-        for number in numbers.clone() {
-            self.dial_if_closed(number)?;
+    /// Closes the connections that the server has ended since the previous window. Nothing may be
+    /// in flight.
+    pub(super) fn forget_ended(&mut self) {
+        for _ in 0..self.connections.len().div_ceil(EVENTS_MAX) {
+            // Only a handshake can fail, and the slot's next request would report that.
+            let _ = self.serve_idle(Duration::ZERO);
         }
-        let mut fewest_pending = usize::MAX;
-        let mut deadline = 0;
-        loop {
-            let dialled = self.connections[numbers.clone()].iter().flatten();
-            let pending = dialled.filter(|one| !one.is_established()).count();
-            let now = now_nanos();
-            if pending < fewest_pending {
-                fewest_pending = pending;
-                deadline = now + self.patience.as_nanos() as u64;
-            }
-            if pending == 0 || now >= deadline {
-                return Ok(pending == 0);
-            }
-            self.serve_idle(Duration::from_nanos(deadline - now))?;
+    }
+
+    /// Dials the first connection, and returns whether its handshakes ended in time.
+    fn establish_first(&mut self) -> Result<bool, Fault> {
+        self.dial_if_closed(0)?;
+        let deadline = now_nanos() + CALL_TIMEOUT.as_nanos() as u64;
+        while self.get(0).is_some_and(|first| !first.is_established()) {
+            let Some(left) = deadline.checked_sub(now_nanos()) else {
+                return Ok(false);
+            };
+            self.serve_idle(Duration::from_nanos(left))?;
         }
+        Ok(true)
     }
 
     /// Serves connections without a request. Only a failed handshake is an error, because a server
@@ -152,7 +139,7 @@ impl Pool {
         let served = self.serve(number, &mut unasked);
         let is_established = self.get(number).is_some_and(Connection::is_established);
         if served.is_err() || unasked.has_begun() {
-            self.close(number);
+            self.close_ended(number);
         }
         if is_established { Ok(()) } else { served }
     }
@@ -198,6 +185,8 @@ impl Pool {
             let dialled =
                 Connection::dial(self.address, self.client.as_ref(), &self.poller, number);
             self.connections[number] = Some(dialled?);
+            self.churn.opened += 1;
+            self.churn.reopened += u64::from(std::mem::take(&mut self.was_ended[number]));
         }
         Ok(())
     }
