@@ -161,11 +161,13 @@ async def test_an_invalid_topic_or_partition_is_rejected(
 
 async def test_topics_are_accepted_up_to_the_name_length_and_count_limits() -> None:
     async with roles.served(Topics(None, topics_max=2)) as (_, peer):
-        await roles.publish(peer, b"x" * 255, [b"1"])
-        await roles.publish(peer, b"y", [b"1"])
-        await roles.publish(peer, b"y", [b"2"])
-        with pytest.raises(zt.LimitExceeded, match="topics_max"):
-            await roles.publish(peer, b"z", [b"1"])
+        first = await peer.open_stream("subscribe", b"x" * 255)
+        second = await peer.open_stream("subscribe", b"y")
+        async with first, second:
+            assert [await roles.offset_of(stream) for stream in (first, second)] == [0, 0]
+            await roles.publish(peer, b"y", [b"1"])
+            with pytest.raises(zt.LimitExceeded, match="topics_max"):
+                await roles.publish(peer, b"z", [b"1"])
 
 
 @pytest.mark.parametrize("by_bytes", [False, True])
@@ -330,17 +332,17 @@ async def test_subscribers_beyond_subscriptions_max_are_refused_until_one_leaves
             assert await roles.offset_of(third) == 0
 
 
-async def test_topics_that_only_subscribers_used_do_not_count_towards_topics_max() -> None:
+async def test_idle_topics_do_not_count_towards_topics_max() -> None:
     topics = Topics(None, topics_max=2)
     async with roles.served(topics) as (_, peer):
         for number in range(4):
             async with peer.open_stream("subscribe", b"typo-%d" % number) as stream:
                 assert await roles.offset_of(stream) == 0
             await until(lambda: not any(one.subscribers_count for one in topics))
-        for name in (b"orders", b"bills"):
+        for name in (b"orders", b"bills", b"third"):
             await peer.request("publish", b"1", metadata={"topic": name})
-        with pytest.raises(zt.LimitExceeded, match="topics_max"):
-            await peer.request("publish", b"1", metadata={"topic": b"third"})
+        assert len([*topics]) == 2
+        assert topics.partition(b"orders", {}).read(0, 9) == [b"1"]
 
 
 def test_a_broker_under_asyncio_is_refused_before_it_serves():

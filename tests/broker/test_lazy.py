@@ -1,4 +1,4 @@
-"""Subscribers acknowledge lazily where the broker's queue is large."""
+"""Subscribing acknowledge lazily where the broker's queue is large."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import until
 from ztransport.topics import Topics
-from ztransport.topics._subscribers import Subscribers
+from ztransport.topics._subscribing import Subscribing
 
 
 @asynccontextmanager
@@ -45,9 +45,9 @@ async def following(topics):
 
 @pytest.mark.parametrize("bounds", [{}, {"queue_bytes_max": math.inf}])
 async def test_a_subscriber_that_keeps_up_acknowledges_a_few_times_a_second(monkeypatch, bounds):
-    calls, acknowledge = [], Subscribers.acknowledge
+    calls, acknowledge = [], Subscribing.acknowledge
     monkeypatch.setattr(
-        Subscribers, "acknowledge", lambda *given: calls.append(acknowledge(*given))
+        Subscribing, "acknowledge", lambda *given: calls.append(acknowledge(*given))
     )
     began = time.monotonic()
     async with following(Topics(None, **bounds)) as (_, partition, pass_one):

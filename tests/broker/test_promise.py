@@ -75,7 +75,7 @@ async def test_messages_offsets_and_the_epoch_outlast_a_restart(served):
     [
         ({}, 0),
         ({"retention": 0}, 3),
-        ({"subscribers": {"orders": ["billing"]}}, 3),
+        ({"subscribers": {"orders": ["billing"]}}, 0),
     ],
     ids=["default", "no retention", "declarations"],
 )
@@ -116,10 +116,21 @@ async def test_a_topic_that_nobody_has_read_refuses_publishers_whatever_the_time
         assert await read(broker, "billing", 3) == [0, 1, 2]
 
 
-async def test_a_view_that_reads_nothing_delays_no_publisher(served):
-    async with served(bytes_max=2 << 20) as (_, shop), subscribe(shop, "orders", durable=False):
+async def test_a_view_that_reads_nothing_delays_no_publisher_of_a_live_topic(served):
+    async with (
+        served(bytes_max=2 << 20, live=["ord*"]) as (_, shop),
+        subscribe(shop, "orders", durable=False),
+    ):
         for _ in range(40):
             await shop.request("publish", LARGE, metadata={"topic": b"orders"})
+
+
+async def test_a_view_releases_no_message_that_waits_for_a_first_name(served):
+    async with served(bytes_max=2 << 20) as (broker, shop):
+        async with subscribe(shop, "orders", durable=False):
+            count, refusal = await fill(shop)
+        assert "--live" in refusal.text
+        assert await read(broker, "repair", count) == [*range(count)]
 
 
 @pytest.mark.parametrize("timers", [{"subscriber_hold": 30}, {"subscriber_grace": 30}])

@@ -136,7 +136,8 @@ def test_a_subscriber_that_is_not_durable_needs_no_acknowledgements(peer, topics
         fill(peer, 3)
         assert [next(jobs).offset for _ in range(3)] == [0, 0, 0]
     block_until(lambda: not any(queue.subscribers_count for queue in topics))
-    assert not any(queue.absent_count or backlog(queue) for queue in topics)
+    assert not any(queue.absent_count for queue in topics)
+    assert backlog(*topics) == 3
 
 
 def test_an_expired_timeout_ends_a_read_but_not_the_close(peer, topics):

@@ -22,7 +22,7 @@ def clock(monkeypatch):
     """The clock that times starts and the consumption of messages. Only the test advances it."""
     stopped = SimpleNamespace(now=0.0, monotonic=lambda: stopped.now)
     monkeypatch.setattr(_source, "time", stopped)
-    monkeypatch.setattr("ztransport.topics._rules.Rules.now", lambda _: 1_000 + stopped.now)
+    monkeypatch.setattr("ztransport.topics._clock.Clock.now", lambda _: 1_000 + stopped.now)
     monkeypatch.setattr("ztransport.pubsub._client._PAUSE_SECONDS_MAX", 0.02)
     monkeypatch.setattr("ztransport.gateway._server.REDIAL_SECONDS", 0.02)
     return stopped

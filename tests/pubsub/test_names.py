@@ -89,7 +89,7 @@ async def test_subscribers_that_are_not_durable_need_no_name_and_leave_nothing(
     is_direct, is_cancelled, caplog
 ):
     async with (
-        roles.broker(topics := Topics(None, partitions=2)) as broker,
+        roles.broker(topics := Topics(None, partitions=2, live=["jobs"])) as broker,
         roles.gateway(broker.node.address, partitions=2) as gateway,
         roles.client((broker if is_direct else gateway).node.address) as peer,
     ):

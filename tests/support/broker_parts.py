@@ -1,6 +1,7 @@
 """The private parts of a broker that the tests of its clients and gateways reach into."""
 
 import ztransport as zt
+from ztransport.topics import _upkeep
 
 
 def streams(broker):
@@ -30,4 +31,4 @@ def backlog(*partitions):
 async def expire(owner):
     """Delete the acknowledged messages of a broker or a partition now, and not in a second."""
     owner._table.commits.settle()
-    await owner._table.budget.expire()
+    await _upkeep.expire(owner._table)

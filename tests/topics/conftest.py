@@ -17,7 +17,8 @@ class Opener:
         """Close the earlier topics, and open the directory as a broker with these timers would."""
         self._stack.close()
         topics = self._stack.enter_context(closing(Topics(self.directory, **settings)))
-        table_of(topics).rules.set_timers(hold, grace, lambda: self.seconds)
+        table_of(topics).clock.follow(lambda: self.seconds)
+        table_of(topics).timers.set(hold, grace)
         return topics
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.partitions import consume, fill
 from ztransport.topics._topics import table_of
+from ztransport.topics._upkeep import expire
 
 BUDGET = 40_000
 
@@ -36,12 +37,12 @@ def test_acknowledged_messages_of_any_topic_give_way_to_new_ones(opened):
 
 async def test_only_what_is_both_old_and_acknowledged_by_all_expires(opened):
     topics = opened(retention=10)
-    partition, budget = topics.partition(b"t", {}), table_of(topics).budget
+    partition, table = topics.partition(b"t", {}), table_of(topics)
     fill(partition, count=3)
     consume(partition, "slow", 2)
     consume(partition, "fast")
     for opened.seconds, begin in (9, 0), (11, 2):
-        await budget.expire()
+        await expire(table)
         assert partition.begin == begin
 
 
@@ -51,7 +52,7 @@ def test_a_topic_that_passes_half_of_its_share_is_logged_once(opened, caplog):
     consume(partition, "mailer")
     for warnings in 0, 1, 1:
         partition.append([bytes(BUDGET // 8 * (1 + warnings) - 400)])
-        table.budget.review(table.topics.values())
+        table.budget.review(0)
         assert caplog.text.count("wait for 'mailer'") == warnings
 
 
@@ -112,14 +113,23 @@ def test_a_name_is_not_idle_without_messages_or_while_it_reads_another_partition
 
 
 @pytest.mark.parametrize(
-    ("has_read", "hold", "accepted"),
-    [(False, None, 1), (False, math.inf, 0), (True, 1, 0), (True, 0, 1)],
+    ("reads", "hold", "accepted"),
+    [
+        (None, None, 0),
+        (None, 1, 1),
+        (b"1", None, 1),
+        (b"1", math.inf, 0),
+        (b"0", 1, 0),
+        (b"0", 0, 1),
+    ],
 )
-def test_a_declared_name_is_safe_once_it_has_read(opened, has_read, hold, accepted):
-    topics = opened(hold=hold, queue_messages_max=1, subscribers={"t": ["mailer"]})
+def test_a_declared_name_has_a_default_hold_only_if_it_reads_elsewhere(
+    opened, reads, hold, accepted
+):
+    topics = opened(hold=hold, partitions=2, queue_messages_max=1, subscribers={"t": ["mailer"]})
     partition = topics.partition(b"t", {})
-    if has_read:
-        consume(partition, "mailer")
+    if reads:
+        consume(topics.partition(b"t", {"partition": reads}), "mailer")
     partition.append([b"1"])
     consume(partition, "billing")
     opened.seconds = 21
@@ -129,6 +139,6 @@ def test_a_declared_name_is_safe_once_it_has_read(opened, has_read, hold, accept
 def test_a_name_that_returns_in_time_after_its_grace_loses_nothing(opened):
     partition = held_by_mailer(opened, grace=10)
     opened.seconds = 11
-    partition._log.subscribers.end_grace()
+    partition._table.timers.end_grace(partition._log)
     assert partition.absent_count == 0
     assert (consume(partition, "mailer", 0), partition.absent_count) == (0, 1)

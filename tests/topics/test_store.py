@@ -1,6 +1,5 @@
 """The store's format, and what it keeps across a restart."""
 
-import json
 import sqlite3
 import stat
 from contextlib import closing
@@ -10,10 +9,12 @@ import pytest
 import ztransport as zt
 from tests.support import roles
 from tests.support.partitions import consume, fill
+from ztransport._broker.wire import OFFSET_MAX
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
-from ztransport.topics._store import OFFSET_MAX, StorageError
+from ztransport.topics._stores.protocol import StorageError
 from ztransport.topics._topics import table_of
+from ztransport.topics._upkeep import Upkeep
 
 
 def edit(opener, script):
@@ -34,9 +35,9 @@ def test_only_the_owner_can_read_the_store(on_disk):
 
 
 def test_a_later_format_is_refused_by_name_and_left_unchanged(on_disk):
-    edit(on_disk, "PRAGMA user_version = 2")
+    edit(on_disk, "PRAGMA user_version = 3")
     before = (on_disk.directory / "topics.sqlite").read_bytes()
-    with pytest.raises(zt.ConfigurationError, match="topics.sqlite has the format 2.* format 1"):
+    with pytest.raises(zt.ConfigurationError, match="topics.sqlite has the format 3.* format 2"):
         on_disk()
     assert (on_disk.directory / "topics.sqlite").read_bytes() == before
 
@@ -44,8 +45,10 @@ def test_a_later_format_is_refused_by_name_and_left_unchanged(on_disk):
 @pytest.mark.parametrize(
     "script",
     [
-        """UPDATE states SET state = replace(state, '"offset": 1', '"offset": 3')""",
-        "DELETE FROM states WHERE id = 1",
+        """UPDATE names SET record = replace(record, '"billing",1', '"billing",3')""",
+        "UPDATE partitions SET record = replace(record, ',1,', ',3,')",
+        "DELETE FROM names",
+        "DELETE FROM partitions",
         "DELETE FROM batches WHERE key = (SELECT max(key) FROM batches)",
     ],
 )
@@ -80,7 +83,7 @@ def test_a_backup_of_a_running_store_opens_in_a_new_epoch(on_disk, tmp_path):
 
 def test_a_partition_refuses_messages_beyond_its_last_offset(on_disk):
     topics = on_disk()
-    table_of(topics).own["origin"] = OFFSET_MAX - 1
+    table_of(topics)._origin = OFFSET_MAX - 1
     assert topics.partition(b"t", {}).append([b"last"]) == 1
     partition = on_disk().partition(b"t", {})
     assert partition.read(OFFSET_MAX - 1, 9) == [b"last"]
@@ -111,10 +114,9 @@ async def test_the_file_shrinks_once_most_of_it_is_unused(on_disk):
     partition, table = topics.partition(b"t", {}), table_of(topics)
     fill(partition, 1 << 20, 30)
     consume(partition, "billing")
-    await table.budget.expire()
-    for _ in range(4):
-        table.budget.review(table.topics.values())
-        table.commits.save_moved()
+    upkeep = Upkeep(table)
+    for _ in range(20):
+        await upkeep.run()
     assert (on_disk.directory / "topics.sqlite").stat().st_size < 17 << 20
 
 
@@ -131,7 +133,8 @@ async def test_a_program_opens_its_directory_again_once_its_broker_has_ended(tmp
 
 
 def test_a_subscriber_without_a_name_is_not_stored_and_so_cannot_outlast_a_crash(on_disk):
-    with on_disk().partition(b"t", {}).subscribe():
-        with closing(sqlite3.connect(on_disk.directory / "topics.sqlite")) as database:
-            ((state,),) = database.execute("SELECT state FROM states WHERE id = 1")
-        assert json.loads(state)["names"] == {}
+    with (
+        on_disk().partition(b"t", {}).subscribe(),
+        closing(sqlite3.connect(on_disk.directory / "topics.sqlite")) as database,
+    ):
+        assert database.execute("SELECT * FROM names").fetchall() == []

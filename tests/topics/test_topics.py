@@ -117,22 +117,11 @@ def test_a_removed_partition_accepts_no_message_and_its_offsets_are_not_used_aga
         removed.append([b"1", b"2"])
         with pytest.raises(zt.LimitExceeded, match="topics_max"):
             topics.partition(b"b", {})
-        consume(removed, "only")
+        consume(removed, "only", leaves=True)
     with topics.using(b"b", {}) as partition:
         assert partition.end == 2
     with pytest.raises(zt.Closed, match="is removed"):
         removed.append([b"3"])
-
-
-@pytest.mark.parametrize(("unread", "names"), [(1, ""), (1, "a"), (0, "ab")])
-def test_topics_max_forgets_no_backlog_and_no_second_name(opened, unread, names):
-    topics = opened(topics_max=1)
-    with topics.using(b"kept", {}) as partition:
-        for name in names:
-            consume(partition, name)
-        fill(partition, count=unread)
-    with pytest.raises(zt.LimitExceeded, match="topics_max"):
-        topics.partition(b"new", {})
 
 
 def test_absent_names_are_bounded_and_none_is_forgotten(opened):

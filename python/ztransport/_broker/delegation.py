@@ -27,12 +27,16 @@ class Delegation:
         default = () if node._admission.binds_node_ids else ("*",)
         self._patterns = tuple(map(str, patterns)) or default
 
+    def is_gateway(self, peer: zt.Peer) -> bool:
+        """Whether a peer may use the names of other nodes."""
+        return any(fnmatchcase(peer.node_id or "", pattern) for pattern in self._patterns)
+
     def name_of(self, stream: zt.Stream) -> str:
         """Return a stream's subscriber name. Raises `NotAuthorized` if the peer may not use it."""
         own = stream.peer.node_id or ""
         name = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace") or own
         is_own = name.partition(SEPARATOR)[0] == own
-        if is_own or any(fnmatchcase(own, pattern) for pattern in self._patterns):
+        if is_own or self.is_gateway(stream.peer):
             return name
         remedy = "if it is a gateway, list it in the setting gateways (--gateway) of the server"
         remedy += " that it dials"

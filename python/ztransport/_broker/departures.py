@@ -31,6 +31,10 @@ class Departures:
         """
         self._handler_ended = ParkingLot()
 
+    def streams(self) -> list[zt.Stream]:
+        """Return the streams that are tracked."""
+        return [*self._streams.values()]
+
     @contextmanager
     def of(self, stream: zt.Stream) -> Iterator[None]:
         """Track a stream. Once it has ended, `wait` does not return before this block exits."""

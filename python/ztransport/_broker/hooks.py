@@ -11,9 +11,12 @@ __all__ = ["add_metrics", "limit_drain", "permit_lazy_acknowledgements", "requir
 
 
 def add_metrics(
-    node: zt.Node, samples: Callable[[], Iterable[tuple[str, tuple[str, ...], float]]]
+    node: zt.Node, samples: Callable[[], Iterable[tuple[str, tuple[str, ...], float] | None]]
 ) -> None:
-    """Have `ztransport.metrics` report a server's gauges and counters with those of its node."""
+    """Have `ztransport.metrics` report a server's gauges and counters with those of its node.
+
+    Where ``samples`` yields `None`, the event loop may serve others before it goes on.
+    """
     node._server_samples = samples
 
 

@@ -8,7 +8,7 @@ from ztransport._broker.layouts import Layouts
 from ztransport.broker._delivery import stopping
 from ztransport.broker._misrouting import Misrouting
 from ztransport.topics import partition_of
-from ztransport.topics._log import Log
+from ztransport.topics._log.log import Log
 from ztransport.topics._table import Table
 
 
@@ -16,9 +16,14 @@ class Publishers:
     """Accepts messages as requests and on streams."""
 
     def __init__(self, table: Table, layouts: Layouts, misrouting: Misrouting) -> None:
-        self._table, self._layouts, self._misrouting = table, layouts, misrouting
-        self._topics, self._budget, self._commits = table.topics, table.budget, table.commits
-        self._partitions, self._is_durable = table.rules.partitions, table.store.is_durable
+        self._table = table
+        self._layouts = layouts
+        self._misrouting = misrouting
+        self._topics = table.topics
+        self._budget = table.budget
+        self._commits = table.commits
+        self._partitions = table.rules.partitions
+        self._is_durable = table.store.is_durable
         self._partitions_check = layouts.partitions_check
         self._streams: set[trio.CancelScope] = set()
         self._is_stopped = False
@@ -32,7 +37,8 @@ class Publishers:
         """Accept one message. Its reply is its offset."""
         if self._is_stopped:
             raise stopping()
-        metadata, payload = message.metadata, message.payload
+        metadata = message.metadata
+        payload = message.payload
         name = metadata.get("topic", b"")
         # `check` has these conditions too, but its call would cost a direct publish about 6 %.
         if self._partitions_check.refused or wire.GATEWAY_KEY in metadata:
@@ -47,9 +53,14 @@ class Publishers:
             log = self._table.log(name, number)
         if not self._budget.append(log, (payload,), len(payload)):
             raise self._budget.refusal(log)
+        offset = log.messages.next - 1
         if not self._is_durable:
-            return wire.OFFSET.pack(log.next - 1)
-        self._commits.next.replies.append((message.defer(), log.next - 1))
+            return wire.OFFSET.pack(offset)
+        try:
+            reply = message.defer()
+        except zt.NotSupported:  # A one-way message has no reply.
+            return None
+        self._commits.next.replies.append((reply, offset))
         return None
 
     async def handle_stream(self, stream: zt.Stream) -> None:
@@ -69,16 +80,18 @@ class Publishers:
             raise stopping()
 
     async def _append(self, stream: zt.Stream, log: Log) -> None:
-        stored, topic, is_direct = 0, bytes(stream.payload), wire.GATEWAY_KEY not in stream.metadata
+        stored = 0
+        is_direct = wire.GATEWAY_KEY not in stream.metadata
         async for batch in stream.batches(hold=True):
             if self._is_stopped:  # The cancellation misses a task that a batch has already woken.
                 raise stopping()
             if self._misrouting.readers and (is_direct or not self._layouts.unanimous):
-                self._misrouting.check_publish(topic, stream.metadata)
+                self._misrouting.check_publish(log.topic, stream.metadata)
             taken = self._budget.append(log, batch, sum(map(len, batch)))
             if self._is_durable and taken:
                 with trio.CancelScope(shield=True):
-                    await self._commits.next.wait()
+                    if error := await self._commits.next.wait():
+                        raise error
             stored += taken
             stream.acknowledge(stored)
             if taken < len(batch):

@@ -2,84 +2,203 @@
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from typing import Final
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final, NamedTuple, TypeAlias
+
+import trio
 
 import ztransport as zt
 from ztransport._backends.trio_waiting import WaitedThread
-from ztransport._broker import refusals
+from ztransport._broker import refusals, wire
 from ztransport._ztransport import Notifier
-from ztransport.topics._messages import Commit, Messages
-from ztransport.topics._rules import Rules
-from ztransport.topics._store import Batch, DiskFull, State, StorageError, Store
+from ztransport.topics._clock import Clock
+from ztransport.topics._log.log import Log, Phase
+from ztransport.topics._records import Batch, Changes, StoreRecord
+from ztransport.topics._stores.protocol import Refused, StorageError, Store
+
+Watcher: TypeAlias = Callable[[list[bytes]], object]
 
 FAILED: Final = "the broker's storage has failed"
 
 _BURST_GAP_SECONDS: Final = 25e-6  # Messages that follow this closely have arrived together.
+_STALL_SECONDS: Final = 1.0
+_STALLED_BYTES_MAX: Final = 32 << 20
+
+
+class Commit:
+    """One transaction, and the publishers that wait for it."""
+
+    def __init__(self) -> None:
+        self.logs: list[Log] = []
+        """The partitions that have messages in it."""
+        self.replies: list[tuple[zt.Reply, int]] = []
+        """The requests that it answers, each with its message's offset."""
+        self.error: zt.Error | None = None
+        self._done = trio.Event()
+
+    async def wait(self) -> zt.Error | None:
+        """Wait until the transaction has ended, and return its error, if any."""
+        await self._done.wait()
+        return self.error
+
+    def finish(self, error: zt.Error | None = None) -> None:
+        self.error = error
+        pack = wire.OFFSET.pack
+        for reply, offset in self.replies:
+            if error is None:
+                reply.send(pack(offset))
+            else:
+                reply.fault(error)
+        self.replies.clear()
+        self._done.set()
+
+
+class _Transaction(NamedTuple):
+    commit: Commit
+    batches: list[tuple[Log, Batch]]
+    changes: Changes | None
+    write: Callable[[], None]
 
 
 class Commits:
-    """All that arrives in one iteration of the loop shares a transaction."""
+    """All that arrives in one iteration of the loop shares a transaction.
+
+    ``describe`` returns the store's record for a serial number. ``on_rollback`` learns of each
+    partition whose accepted messages could not be stored.
+    """
 
     def __init__(
-        self, store: Store, rules: Rules, own: State, logs: Mapping[int, Messages]
+        self,
+        store: Store,
+        clock: Clock,
+        serial: int,
+        describe: Callable[[int], StoreRecord],
+        on_rollback: Callable[[Log], object],
     ) -> None:
-        self._store, self._rules, self._own, self._logs = store, rules, own, logs
-        self.next = Commit()  # It takes what is accepted now.
-        self.changed: dict[int, Messages | None] = {}  # Its states; `None` for a removed partition.
-        self.moved: set[Messages] = set()  # The partitions whose states can wait for `save_moved`.
-        self.due: Notifier | None = None  # It wakes `serve`. Without it, nothing waits.
+        self._store = store
+        self._is_durable = store.is_durable
+        self._now = clock.now
+        self._describe = describe
+        self._on_rollback = on_rollback
+        self.next = Commit()
+        """It takes what is accepted now."""
+        self._previous = Commit()
+        self._running_since: float | None = None
+        self._changed: dict[int, Log] = {}
+        """The partitions whose changes the next transaction writes, by their ids."""
+        self._saving: dict[int, Log] = {}
+        self._must_write_record = False
+        self._has_unrecorded = False
+        """Whether messages were stored since the file ``checkpoint`` was written."""
+        self.next_serial = serial + 1
+        self.stored_serial = serial
         self.seconds = 0.0
-        self._pending: list[Messages] = []
-        self._is_due = self._has_unrecorded = False
-        # From this time on, a message is committed at once: never on disk, or during a burst.
+        self._watchers: dict[Log, set[Watcher]] = {}
+        self._due: Notifier | None = None
+        """It wakes `serve`. Without it, each change is written at once."""
+        self._is_due = False
         self._lone_from = math.inf if store.is_durable else -math.inf
+        """From this time on, a message is committed at once: never on disk, or during a burst."""
 
-    def submit(self, log: Messages) -> None:
+    @property
+    def is_served(self) -> bool:
+        return self._due is not None
+
+    def set_notifier(self, due: Notifier | None) -> None:
+        self._due = due
+
+    def watch(self, log: Log, watcher: Watcher) -> None:
+        """Have a function called with each batch of a partition, once that is stored."""
+        self._watchers.setdefault(log, set()).add(watcher)
+
+    def unwatch(self, log: Log, watcher: Watcher) -> None:
+        if watchers := self._watchers.get(log):
+            watchers.discard(watcher)
+            if not watchers:
+                del self._watchers[log]
+
+    def submit(self, log: Log) -> None:
         """Have a partition's pending messages stored."""
-        self._pending.append(log)
-        log.commit = self.next
+        self.next.logs.append(log)
         if time.monotonic() >= self._lone_from:  # Waking a task would cost more than the message.
-            self.write_now()
+            self._write_to_memory()
             self._lone_from = time.monotonic() + _BURST_GAP_SECONDS
         elif not self._is_due:
             self.request()
 
-    def save(self, log: Messages) -> None:
-        self.changed[log.key] = log
+    def include(self, log: Log) -> None:
+        """Have a partition's changes stored with the next transaction, whenever that is."""
+        self._changed[log.id] = log
+
+    def save(self, log: Log) -> None:
+        """Have a partition's changes stored now."""
+        self._changed[log.id] = log
         self.request()
 
-    def save_moved(self) -> None:
-        """Have the offsets stored, and the file ``checkpoint`` brought up to the last message."""
-        self.changed.update((log.key, log) for log in self.moved if self._logs.get(log.key) is log)
-        self.moved.clear()
-        if self.changed or self._has_unrecorded or self._store.is_sparse:
-            self.changed[0] = None
-            self.request()
+    def save_record(self) -> None:
+        """Have the store's own record written now."""
+        self._must_write_record = True
+        self.request()
+
+    def save_all(self, logs: Iterable[Log]) -> None:
+        """Have all changes stored, and the file ``checkpoint`` brought up to the last message."""
+        for log in logs:
+            if log.has_changes:
+                self._changed[log.id] = log
+        if self._changed or self._has_unrecorded or self._must_write_record:
+            self.save_record()
+
+    def is_saving(self, partition: int) -> bool:
+        """Whether the store has yet to learn of a change to the partition with this id."""
+        return partition in self._changed or partition in self._saving
+
+    def is_overfull(self) -> bool:
+        """Whether the disk stalls, and so much waits for it that no more should be accepted.
+
+        Flow control does not bound that: a call that times out returns its credit.
+        """
+        if self._running_since is None or time.monotonic() < self._running_since + _STALL_SECONDS:
+            return False
+        logs = {*self._previous.logs, *self.next.logs}
+        return sum(log.messages.uncommitted_size for log in logs) > _STALLED_BYTES_MAX
+
+    def commit_of(self, log: Log) -> Commit | None:
+        """Return the transaction of the messages that a partition has just accepted."""
+        for commit in self.next, self._previous:
+            if log in commit.logs:
+                return commit
+        return None
 
     def request(self) -> None:
-        self._is_due = self.due is not None
-        self.due.notify() if self.due else self.write_now()
+        """Have a transaction begin."""
+        if self._due is not None:
+            self._is_due = True
+            self._due.notify()
+        elif self._is_durable:
+            transaction = self._begin()
+            try:
+                transaction.write()
+            except (Refused, StorageError) as cause:
+                self._roll_back(transaction, cause)
+            else:
+                self._confirm(transaction)
+        else:
+            self._write_to_memory()
 
-    async def flush(self) -> None:
-        """Wait until all changes so far are on the disk. A failure is left to the publishers."""
-        if self._store.is_durable:
-            done = self.next.done
-            self.request()
-            await done.wait()
+    async def flush(self) -> zt.Error | None:
+        """Wait until all changes so far are stored. Return the error if they could not be."""
+        if not self._is_durable:
+            self._write_to_memory()
+            return None
+        commit = self.next
+        self.request()
+        return await commit.wait()
 
     def settle(self) -> None:
         """In memory, where accepted messages count as stored, make them readable at once."""
-        if self._pending and not self._store.is_durable:
-            self.write_now()
-
-    def write_now(self) -> None:
-        if self._store.is_durable:
-            with self._transaction() as write:
-                write()
-        else:
-            self._deliver(self._take()[0])
+        if self.next.logs and not self._is_durable:
+            self._write_to_memory()
 
     async def serve(self, due: Notifier) -> None:
         """Commit until cancelled, or until the loop's last node has closed."""
@@ -88,54 +207,109 @@ class Commits:
                 if not self._is_due:
                     await due.wait()
                 self._is_due = False
-                if self._store.is_durable:
-                    with self._transaction() as write:
-                        await thread.run(write)
+                if not self._is_durable:
+                    self._write_burst()
                     continue
-                # A single message directly after a lone one begins a burst, and the next ends it.
-                if count := sum([len(log.pending) for log in self._pending]):
-                    is_lone = count == 1 and self._lone_from == math.inf
-                    self._lone_from = -math.inf if is_lone else math.inf
-                self.write_now()
+                transaction = self._begin()
+                try:
+                    await thread.run(transaction.write)
+                except (Refused, StorageError) as cause:
+                    self._roll_back(transaction, cause)
+                else:
+                    self._confirm(transaction)
 
-    def _take(self) -> tuple[list[Batch], Callable[[], None]]:
-        batches: list[Batch] = []
-        states: dict[int, State | None] = {}
-        now = self._rules.now()
-        while self._pending:
-            batches += self._pending.pop().take_batches(now)
-        if self.changed:
-            self._own.update(serial=self._own["serial"] + 1, count=len(self._logs))
-            states = {key: log.state() if log else None for key, log in self.changed.items()}
-            states[0], self.changed = self._own, {}
-        return batches, self._store.prepare(batches, states)
+    def _write_burst(self) -> None:
+        # A single message directly after a lone one begins a burst, and the next ends it.
+        if count := sum([len(log.messages.pending) for log in self.next.logs]):
+            is_lone = count == 1 and self._lone_from == math.inf
+            self._lone_from = -math.inf if is_lone else math.inf
+        self._write_to_memory()
 
-    @contextmanager
-    def _transaction(self) -> Iterator[Callable[[], None]]:
-        """Yield the function that writes to the disk. Only then confirm and deliver."""
-        began, changed, commit = time.monotonic(), self.changed.copy(), self.next
-        self.next, (batches, write) = Commit(), self._take()
-        try:
-            yield write
-        except (DiskFull, StorageError) as cause:
-            # The messages behind the transaction are refused too, to keep their order.
-            for log in (*(self._logs[batch[3]] for batch in batches), *self._pending):
-                log.roll_back()
-            behind, self.next, self._pending = self.next, Commit(), []
-            self.changed = changed | self.changed
-            full = zt.Overloaded(f"{refusals.QUEUE_FULL} (the broker's disk is full)")
-            error = full if isinstance(cause, DiskFull) else zt.ConnectionLost(FAILED)
-            commit.finish(error.passed_on())
-            behind.finish(error)
-        else:
-            self._has_unrecorded = not changed and (self._has_unrecorded or bool(batches))
-            commit.finish()
-            self._deliver(batches)
-        self.seconds += time.monotonic() - began
+    def _write_to_memory(self) -> None:
+        """Commit at once. That cannot fail and nobody waits for it, so `next` is used again."""
+        batches, changes, write = self._take(self.next.logs)
+        self.next.logs.clear()
+        write()
+        if changes is not None:
+            self._note_stored(changes)
+        self._deliver(batches)
 
-    def _deliver(self, batches: list[Batch]) -> None:
-        for end, now, total, key, messages in batches:
-            log = self._logs[key]
-            log.end, log.end_total, log.stored_at = end, total, now
-            for watcher in [*log.watchers]:
-                watcher(messages)
+    def _take(
+        self, logs: list[Log]
+    ) -> tuple[list[tuple[Log, Batch]], Changes | None, Callable[[], None]]:
+        """Collect messages and changes, and return them with the function that writes them."""
+        now = self._now()
+        batches = []
+        of_logs = []
+        for log in logs:
+            for batch in log.messages.take_batches(now):
+                batches.append(batch)
+                of_logs.append((log, batch))
+        changes = self._take_changes() if self._changed or self._must_write_record else None
+        return of_logs, changes, self._store.prepare(batches, changes)
+
+    def _take_changes(self) -> Changes:
+        changes = Changes(self._describe(self.next_serial), [], [])
+        self.next_serial += 1
+        self._must_write_record = False
+        self._saving = self._changed
+        self._changed = {}
+        for log in self._saving.values():
+            if log.phase is Phase.REMOVED:
+                changes.removed.append(log.record())
+            else:
+                changes.logs.append(log.take_changes())
+        return changes
+
+    def _begin(self) -> _Transaction:
+        self._running_since = time.monotonic()
+        self._previous = self.next
+        self.next = Commit()
+        return _Transaction(self._previous, *self._take(self._previous.logs))
+
+    def _end(self) -> None:
+        assert self._running_since is not None
+        self.seconds += time.monotonic() - self._running_since
+        self._running_since = None
+
+    def _confirm(self, transaction: _Transaction) -> None:
+        self._end()
+        if transaction.changes is not None:
+            self._note_stored(transaction.changes)
+        elif transaction.batches:
+            self._has_unrecorded = True
+        transaction.commit.finish()
+        self._deliver(transaction.batches)
+
+    def _note_stored(self, changes: Changes) -> None:
+        self.stored_serial = changes.store.serial
+        self._saving = {}
+        self._has_unrecorded = False
+
+    def _deliver(self, batches: list[tuple[Log, Batch]]) -> None:
+        for log, batch in batches:
+            log.messages.confirm(batch)
+            if log in self._watchers:
+                for watcher in [*self._watchers[log]]:
+                    watcher(batch.messages)
+
+    def _roll_back(self, transaction: _Transaction, cause: Exception) -> None:
+        self._end()
+        # The messages behind the transaction are refused too, to keep their order.
+        behind = self.next
+        self.next = Commit()
+        transaction.commit.logs.extend(behind.logs)
+        for log in transaction.commit.logs:
+            log.messages.roll_back()
+            self._on_rollback(log)
+        if transaction.changes is not None:
+            for changes in transaction.changes.logs:
+                self._saving[changes.record.id].return_changes(changes)
+            self._changed = self._saving | self._changed
+            self._saving = {}
+            self._must_write_record = True
+        error: zt.Error = zt.ConnectionLost(FAILED)
+        if isinstance(cause, Refused):
+            error = zt.Overloaded(f"{refusals.QUEUE_FULL} ({cause})")
+        transaction.commit.finish(error.passed_on())
+        behind.finish(error)

@@ -1,20 +1,14 @@
-"""The limits, the timers and the clock that all partitions of a broker share."""
+"""The limits that all partitions of a broker share."""
 
-import math
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import Final
-
-HOLD_SECONDS: Final = 20.0
-"""A subscriber needs 15 seconds to abandon a frozen gateway, and `publish` waits for 30."""
-
-_REASONS: Final = ("memory", "queue_full", "subscriber_grace", "subscriptions_max", "topics_max")
+from collections.abc import Mapping
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(frozen=True, slots=True)
 class Rules:
-    """The arguments of `Topics` and of its broker. A limit or a timer that is unset is infinite."""
+    """The arguments of `Topics`. A limit that is unset is infinite."""
 
     partitions: int
     topics_max: int
@@ -23,23 +17,12 @@ class Rules:
     queue_bytes_max: float
     subscriptions_max: int
     retention: float
-    declared: dict[bytes, tuple[str, ...]]
-    hold: float = math.inf
-    first_hold: float = math.inf  # The hold of a declared name until it reads the partition.
-    grace: float = math.inf
-    given_up: dict[str, int] = field(default_factory=lambda: dict.fromkeys(_REASONS, 0))
-    _clock: Callable[[], float] = time.time
-    _clock_offset: float = 0.0
+    declared: Mapping[bytes, tuple[str, ...]]
+    live: tuple[str, ...]
 
-    def now(self) -> float:
-        """Return the Unix time, which follows the event loop's clock, and so never jumps."""
-        return self._clock_offset + self._clock()
-
-    def set_timers(self, hold: float | None, grace: float, clock: Callable[[], float]) -> None:
-        self.first_hold, self.grace = HOLD_SECONDS if hold is None else hold, grace
-        # Whoever sets a grace expects names that never return.
-        self.hold = math.inf if hold is None and grace == math.inf else self.first_hold
-        self._clock, self._clock_offset = clock, self.now() - clock()
+    def is_live(self, topic: str) -> bool:
+        """Whether a topic keeps nothing for a first subscriber."""
+        return any(fnmatchcase(topic, pattern) for pattern in self.live)
 
 
 def next_search(partitions: int) -> float:

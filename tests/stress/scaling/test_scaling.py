@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import math
 import random
 import statistics
 import tempfile
@@ -110,7 +111,7 @@ async def many_topics(_server, _peer, count):
 async def stalled_subscribers(_server, _peer, count):
     """Let ``count`` subscribers stall at different messages and leave, and give up on them."""
     topics = Topics(None, queue_messages_max=count, subscriptions_max=count + 1)
-    table_of(topics).rules.hold = 0
+    table_of(topics).timers.set(0, math.inf)
     partition, blocks = topics.partition(b"jobs", {}), [ExitStack() for _ in range(count)]
     with partition.subscribe("healthy") as healthy:
         places = [one.enter_context(partition.subscribe(str(id(one)))) for one in blocks]

@@ -1,9 +1,7 @@
 """The position of one subscription."""
 
-import math
 from dataclasses import dataclass
 
-import ztransport as zt
 from ztransport._base.public import public
 
 
@@ -24,8 +22,12 @@ class Subscription:
 class Cursor(Subscription):
     """The subscription of one stream. Without a name it is a view, which retains nothing."""
 
-    lost: int = 0  # The number of messages before the stream's start that were deleted unread.
-    replayed: int = 0  # See `wire.REPLAY`.
-    age: float = math.inf  # See `wire.AGE`.
-    must_be_stored: bool = False  # Whether a crash would leave a harmful state of the name.
-    stream: zt.Stream | None = None
+    lost: int = 0
+    """The messages before the stream's start that are gone, until the stream has confirmed that."""
+
+    def advance(self, offset: int) -> None:
+        self.offset = max(self.offset, offset)
+        self.lost = 0
+
+    def unsubscribe(self) -> None:
+        self.is_closed = True

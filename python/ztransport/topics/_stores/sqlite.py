@@ -1,0 +1,193 @@
+"""The store on disk: one SQLite file, with a row for each batch, partition and name."""
+
+import sqlite3
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from ztransport._broker.wire import OFFSET_MAX
+from ztransport.topics._records import (
+    Batch,
+    Changes,
+    ClosedTopic,
+    Head,
+    NameRecord,
+    PartitionRecord,
+    StoredPartition,
+    Totals,
+)
+from ztransport.topics._rules import Rules
+from ztransport.topics._stores import rows
+from ztransport.topics._stores.database import RESTORE, Database
+from ztransport.topics._stores.protocol import (
+    READ_BYTES,
+    Contents,
+    Damaged,
+    Failure,
+    StorageError,
+)
+from ztransport.topics._stores.rows import batch_key
+from ztransport.topics._stores.writer import Transaction, Writer
+
+# Adding 0 and casting make a damaged value fail its checksum, whatever its type has become.
+_RANGE: Final = "FROM batches WHERE key > ? AND key <= ? ORDER BY key"
+_HEADS: Final = f"SELECT key & {OFFSET_MAX}, time + 0, total + 0 {_RANGE}"
+_READ: Final = f"SELECT key, total + 0, count + 0, crc, CAST(data AS BLOB) {_RANGE}"
+_PARTITIONS: Final = "SELECT id, crc, CAST(record AS BLOB) FROM partitions"
+_NAMES: Final = "SELECT partition, crc, CAST(record AS BLOB) FROM names WHERE topic = ?"
+_TOTALS: Final = """count(*), ifnull(sum(messages), 0), ifnull(sum(bytes), 0),
+ifnull(sum(unread), 0), ifnull(sum(holders), 0) FROM partitions WHERE closed"""
+_CLOSED: Final = f"SELECT topic, max(active), {_TOTALS} AND topic > ? GROUP BY topic LIMIT ?"
+_PAGES: Final = "SELECT * FROM pragma_freelist_count, pragma_page_count"
+
+
+class SqliteStore:
+    """A `Store` on disk. One connection writes, in any thread, and another reads on the loop."""
+
+    is_durable = True
+    overhead = 64
+
+    def __init__(self, path: Path, rules: Rules) -> None:
+        self.failure = Failure()
+        self._database = Database(path, rules)
+        self._reader = self._database.reader
+        self._writer = Writer(self._database)
+
+    def close(self) -> None:
+        self._database.close()
+
+    def _fail(self, cause: object) -> StorageError:
+        file = self._database.directory.database
+        remedy = f"check the disk and start again, or {RESTORE}"
+        return self.failure.report(f"{file} has failed: {cause}: {remedy}")
+
+    def _select(self, query: str, *values: object) -> list[Any]:
+        try:
+            return self._reader.execute(query, values).fetchall()
+        except sqlite3.Error as error:
+            raise self._fail(error) from error
+
+    def load(self) -> Contents:
+        record = self._database.record
+        ((topics, *totals),) = self._select(f"SELECT count(DISTINCT topic), {_TOTALS}")
+        closed = Totals(*totals)
+        found = self._select(f"{_PARTITIONS} WHERE NOT closed")
+        if len(found) + closed.partitions != record.partition_count:
+            raise self._fail("it is damaged, and rows are missing")
+        has_epoch = self._database.directory.serial > 0
+        return Contents(record, has_epoch, self._partitions(found), topics, closed)
+
+    def closed_topics(self, after: bytes, count: int) -> list[ClosedTopic]:
+        found = self._select(_CLOSED, after, count)
+        return [ClosedTopic(name, active_at, Totals(*totals)) for name, active_at, *totals in found]
+
+    def closed_partitions(self, topic: bytes) -> list[StoredPartition]:
+        return [*self._partitions(self._select(f"{_PARTITIONS} WHERE closed AND topic = ?", topic))]
+
+    def _partitions(self, found: list[Any]) -> Iterator[StoredPartition]:
+        topics: defaultdict[str, list[PartitionRecord]] = defaultdict(list)
+        try:
+            for row in found:
+                record = rows.partition_record(*row)
+                topics[record.topic].append(record)
+            for topic, records in topics.items():
+                names: defaultdict[int, list[NameRecord]] = defaultdict(list)
+                for partition, crc, text in self._select(_NAMES, topic.encode()):
+                    names[partition].append(rows.name_record(partition, crc, text))
+                for record in records:
+                    yield self._with_last_batch(record, names[record.id])
+        except rows.BadRecord:
+            raise self._fail("the subscribers' offsets are damaged") from None
+
+    def _with_last_batch(self, record: PartitionRecord, names: list[NameRecord]) -> StoredPartition:
+        keys = batch_key(record.id, 0), batch_key(record.id, OFFSET_MAX)
+        found = self._select(f"{_HEADS} DESC LIMIT 1", *keys)
+        last = Head(*found[0]) if found else None
+        end = last.end if last else record.begin
+        if end < record.end or len(names) != record.name_count:
+            raise self._fail("it is damaged, and rows are missing")
+        return StoredPartition(record, names, last)
+
+    def has_partition(self, partition: int) -> bool:
+        return bool(self._select("SELECT 1 FROM partitions WHERE id = ?", partition))
+
+    def heads(self, partition: int, offset: int, count: int) -> list[Head]:
+        keys = batch_key(partition, offset), batch_key(partition, OFFSET_MAX)
+        found = self._select(f"{_HEADS} LIMIT ?", *keys, count)
+        if not found:
+            raise self._fail("stored messages are missing")
+        return [Head(*row) for row in found]
+
+    def read(self, partition: int, offset: int, end: int) -> list[bytes]:
+        return self._read(self._reader, partition, offset, end)
+
+    def prepare_read(self, partition: int, offset: int, end: int) -> Callable[[], list[bytes]]:
+        return partial(self._read, self._database.thread_reader, partition, offset, end)
+
+    def _read(
+        self, connection: sqlite3.Connection, partition: int, offset: int, end: int
+    ) -> list[bytes]:
+        keys = batch_key(partition, offset), batch_key(partition, end)
+        try:
+            with closing(connection.execute(_READ, keys)) as found:
+                return self._messages(found, offset, end)
+        except sqlite3.Error as error:
+            raise self._fail(error) from error
+
+    def _messages(self, found: sqlite3.Cursor, offset: int, end: int) -> list[bytes]:
+        """Return the messages up to the first damage. Raises `Damaged` if that is at the start."""
+        messages: list[bytes] = []
+        size = 0
+        damage_end = end
+        for key, total, count, crc, data in found:
+            batch_end = key & OFFSET_MAX
+            if None in (total, count, data) or rows.checksum(key, total, count, data) != crc:
+                damage_end = batch_end
+                break
+            batch_begin = batch_end - count
+            if batch_begin > offset:  # A row is missing.
+                damage_end = batch_begin
+                break
+            messages += rows.split(data, count, offset - batch_begin)
+            offset = batch_end
+            size += len(data) + self.overhead * count
+            if size >= READ_BYTES:
+                break
+        if not messages:
+            raise Damaged(damage_end)
+        return messages
+
+    def prepare(self, batches: list[Batch], changes: Changes | None) -> Callable[[], None]:
+        statements = rows.insertions(batches)
+        if changes is None:
+            return partial(self._commit, Transaction(statements, None, bool(batches), False))
+        # The deletions come first, so that the messages can use their pages.
+        statements = rows.updates(changes) + statements
+        has_deletions = bool(changes.removed) or any(log.has_cut for log in changes.logs)
+        transaction = Transaction(statements, changes.store.serial, bool(batches), has_deletions)
+        return partial(self._commit, transaction)
+
+    def _commit(self, transaction: Transaction) -> None:
+        if self.failure.error is not None:  # After a failed sync, a later one proves nothing.
+            raise self.failure.error
+        try:
+            self._writer.commit(transaction)
+        except (sqlite3.Error, OSError) as error:
+            raise self._fail(error) from error
+
+    def space(self) -> float:
+        ((unused_pages, _),) = self._select(_PAGES)
+        try:
+            return self._writer.space(unused_pages)
+        except OSError as error:
+            raise self._fail(error) from error
+
+    def plan_tidying(self) -> bool:
+        ((unused_pages, pages),) = self._select(_PAGES)
+        try:
+            return self._writer.plan_tidying(unused_pages, pages)
+        except OSError as error:
+            raise self._fail(error) from error
