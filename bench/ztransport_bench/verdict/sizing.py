@@ -21,24 +21,34 @@ class Sizing(NamedTuple):
 
 
 def estimate_servers(judged: Judged, rate: float) -> Sizing | None:
-    """Size a rate by a decision on the run's own question; None without a rate to plan with.
+    """Size a rate by a decision on the run's own question; None without a measured capacity.
 
-    A variant without a sustained load of its own gets the same share of its capacity as the
+    A rate that the user chose, and that a server merely carried, says nothing about its limit. A
+    variant without a sustained load of its own gets the same share of its capacity as the
     recommended one.
     """
     trials = judged.evidence.trials
-    tested = [name for name in judged.recommended if trials[name].sustained_rate]
+    capacities = _measured_capacities(judged)
+    tested = [name for name in judged.recommended if name in capacities]
+    tested = [name for name in tested if trials[name].sustained_rate]
     if not tested:
         return None
     variant = tested[0]
     planned_rate = trials[variant].sustained_rate or 0.0
-    capacities = {name: capacity.rate for name, capacity in judged.capacity.items()}
-    tested_capacity = capacities.get(variant)
     servers = {}
-    for name, its_trials in trials.items():
-        capacity = capacities.get(name)
-        if its_trials.sustained_rate:
-            servers[name] = math.ceil(rate / its_trials.sustained_rate)
-        elif capacity and tested_capacity and not its_trials.sustained:
-            servers[name] = math.ceil(rate / planned_rate * tested_capacity / capacity)
+    for name, capacity in capacities.items():
+        if sustained_rate := trials[name].sustained_rate:
+            servers[name] = math.ceil(rate / sustained_rate)
+        elif not trials[name].sustained:
+            servers[name] = math.ceil(rate / planned_rate * capacities[variant] / capacity)
     return Sizing(variant, planned_rate, servers)
+
+
+def _measured_capacities(judged: Judged) -> dict[str, float]:
+    """Return the capacity of each variant whose limit the run has searched for, or has exceeded."""
+    capacities = {}
+    for name, capacity in judged.capacity.items():
+        trials = judged.evidence.trials[name]
+        if capacity.rate and (trials.steps or trials.failed):
+            capacities[name] = capacity.rate
+    return capacities

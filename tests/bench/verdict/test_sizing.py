@@ -18,19 +18,28 @@ def flat(text):
     return " ".join(str(text).split())
 
 
-@pytest.mark.parametrize(("rate", "servers"), [(1_000, None), (1_001, 2), (9_000, 9), (9_001, 10)])
+@pytest.mark.parametrize(("rate", "servers"), [(2_000, None), (2_001, 2), (8_000, 4), (8_001, 5)])
 def test_above_the_rate_to_plan_with_the_advice_estimates_the_servers(rate, servers):
-    result = result_of(budgets.summary_of(budgets.ONE_RATE, budgets.sustained(1_000)))
+    result = result_of(budgets.summary_of(budgets.RATE_SWEEP, budgets.sustained(2_000)))
     text = flat(budget.advice(result, rate, 5))
     estimate = re.search(r"needs about (\d+) such servers\. That is an estimate", text)
     assert (int(estimate[1]) if estimate else None) == servers
     assert ("Fewer may do" in text) == bool(servers)
 
 
+@pytest.mark.parametrize("rates", [budgets.ONE_RATE, {500: (1, 1, 2), **budgets.ONE_RATE}])
+def test_rates_that_a_server_merely_carried_give_no_estimate(rates):
+    result = result_of(budgets.summary_of(rates, budgets.sustained(1_000)))
+    text = flat(budget.advice(result, 20_000, 5))
+    assert "such servers" not in text
+    assert budget.NO_CAPACITY in text
+    assert budget.NO_CAPACITY not in flat(budget.advice(result, 1_000, 5))
+
+
 def test_a_sustained_load_that_misses_the_readers_budget_gives_no_estimate():
-    result = result_of(budgets.summary_of(budgets.ONE_RATE, budgets.sustained(1_000, 4)))
+    result = result_of(budgets.summary_of(budgets.RATE_SWEEP, budgets.sustained(2_000, 4)))
     assert "such servers" in flat(budget.advice(result, 9_000, 5))
-    assert "such servers" not in flat(budget.advice(result, 9_000, 3))
+    assert "needs about" not in flat(budget.advice(result, 9_000, 3))
 
 
 @pytest.mark.slow
