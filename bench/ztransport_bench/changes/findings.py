@@ -27,6 +27,9 @@ BACKGROUND = "background"
 REFUSALS = "refusals"
 UNFINISHED_RUN = "unfinished"
 
+# A reason to distrust any result.
+COLD = "cold"
+
 # The reasons to distrust a result that is worse.
 EARLIER_BACKGROUND = "earlier background"
 EARLIER_REFUSALS = "earlier refusals"

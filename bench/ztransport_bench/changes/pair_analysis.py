@@ -17,6 +17,7 @@ from ztransport_bench.changes import run_changes
 from ztransport_bench.changes.findings import (
     BACKGROUND,
     BUSY_MACHINE,
+    COLD,
     EARLIER_BACKGROUND,
     EARLIER_REFUSALS,
     REFUSALS,
@@ -27,7 +28,7 @@ from ztransport_bench.changes.run_changes import Change, Side
 from ztransport_bench.plan.before_option import STORAGE_BYTES
 from ztransport_bench.record import AFTER, BEFORE, Record, Run, validity
 from ztransport_bench.record.window import Window
-from ztransport_bench.stats import background_work, coverage, intervals, metrics, terms
+from ztransport_bench.stats import background_work, coverage, drift, intervals, metrics, terms
 from ztransport_bench.stats import statistics as st
 
 BACKGROUND_NOISE = 1.25
@@ -168,7 +169,8 @@ def _between_s(window: Window | None) -> float:
 def conclude(runs: tuple[Run, Run], changes: Sequence[Change]) -> Conclusion:
     """Conclude from some variants' changes what the edit did.
 
-    1. The leading change decides. Any loss outweighs a gain, and CPU time comes first.
+    1. The leading change decides, unless a server was still warming up. Any loss outweighs a gain,
+       and CPU time comes first.
     2. If the earlier side refused clearly more messages, it did less work. The result is then
        inconclusive, unless the new side is cheaper even so.
     3. On a busy machine, a loss is inconclusive unless it is far beyond the noise.
@@ -178,6 +180,8 @@ def conclude(runs: tuple[Run, Run], changes: Sequence[Change]) -> Conclusion:
     judged = [change for change in changes if change.metric != st.P99]  # A stall can decide a p99.
     judged.sort(key=lambda change: change.metric != st.CPU)
     cost, leading = _find_leading_change(judged)
+    if leading and leading.variant in drift.unsettled(new_run.scenario):
+        return Conclusion(intervals.INCONCLUSIVE, leading, terms.Reason(COLD))
 
     if leading and cost != terms.CHEAPER:
         old_windows = _variant_windows(old_run, leading.variant)
@@ -207,7 +211,7 @@ def conclude(runs: tuple[Run, Run], changes: Sequence[Change]) -> Conclusion:
 def may_hide_loss(runs: tuple[Run, Run], changes: Sequence[Change], threshold: float) -> bool:
     """Whether the sides did such unequal work that figures within `threshold` prove nothing."""
     doubt = conclude(runs, changes).doubt
-    if doubt and doubt.cause == EARLIER_REFUSALS:
+    if doubt and doubt.cause in (EARLIER_REFUSALS, COLD):
         return True
     variants = list(dict.fromkeys(change.variant for change in changes))
     # Background work that grew by less than the threshold cannot lift the total beyond it.

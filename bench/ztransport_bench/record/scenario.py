@@ -60,7 +60,9 @@ class Scenario:
     duration_s: float | None = None
     """The value of `--duration`."""
     settling: Record = field(default_factory=dict)
-    """With `--command`, the `requests` that warm each new server, and whether it `is_settled`."""
+    """Only in records of 0.17.0: one of the `warm_ups`, which all variants shared."""
+    warm_ups: Mapping[str, Record] = field(default_factory=dict)
+    """With `--command`, by variant: the `requests` that warm it, and whether it `is_settled`."""
     open_s: float | None = None
     """The profile's seconds of open loop."""
     emulated_rtt_s: float | None = None

@@ -2,39 +2,57 @@
 
 A server that compiles code just in time keeps up with a rate long before it is warm, and needs
 several times the CPU time until then. But a flood can also spoil the windows after it (see
-`load_order`). So the processes of the calibration, which are flooded anyway, show whether a server
-needs one. If it does, each later process gets the same number of requests.
+`load_order`). So the processes of the calibration, which are flooded anyway, show whether a command
+needs one. If it does, each later process of that command gets the requests that made the first one
+warm. Every command is judged alone, because TLS has much more code to compile than plaintext.
 """
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Callable, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from statistics import fmean
+from itertools import accumulate
 
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.record.window import Window
-from ztransport_bench.run import calibration
+from ztransport_bench.run import calibration, duration_plan
 from ztransport_bench.stats import metrics
 from ztransport_bench.testbed.load_generator import Asked
 
 PROBE_S = 0.1
 PROBES_MIN = 6
 REQUESTS_MIN = 10_000
-HOT_S = 1.5
 """A compiler waits until code is hot, so the CPU time may be level at first. It is judged after so
-many probes and requests, or else after this CPU time. Even a short run waits that long, once.
+many probes and requests, or else after `LEVEL_S`.
+"""
+LEVEL_S = 5.0
+LEVEL_S_MIN = 1.5
+"""The time for a server that shows no cold start. `--duration` shortens it, down to the minimum.
+A warm-up always has that minimum too, since a late verdict is better than none.
 """
 SETTLED_SHARE = 0.9
-"""The CPU time has settled if the last third of the probes needs this share of the middle third's.
-The thirds grow with the warm-up, so a slow fall shows too.
+"""The CPU time has settled if the last third of the requests needs this share of the middle
+third's. The thirds grow with the warm-up, so a slow fall shows too.
 """
 COLD_FACTOR = 1.3
 """A server starts cold if the first third needs this many times the CPU time of the last."""
-LIMIT_S = 5.0
-"""The longest warm-up of one process, in a run without `--duration`."""
+FIRST_PROBES = 3
+COMPILING_FACTOR = 2.5
+COMPILED_REQUESTS = 30_000
+COMPILED_CPU_S = 40.0
+"""A server whose first probes need `COMPILING_FACTOR` times its latest CPU time may compile in
+tiers. Between two tiers, Tomcat's CPU time is level for 8,000 requests, at four times its final
+value. So such a server has settled only after this many requests, or this CPU time.
+"""
+LIMIT_S_MIN = 15.0
+LIMIT_S_MAX = 90.0
+"""Without `--duration`, one process may be warmed for half the run's time, within these bounds."""
+GENERATIONS_S = 120.0
+"""Such a run restarts its processes less often if their warm-ups would take longer than this."""
 
 Flood = Callable[[], Sequence[Window]]
 """Sends one probe at full load. With `--before`, it returns a window for each side."""
@@ -54,12 +72,22 @@ def applies_to(profile: Profile) -> bool:
     return bool(profile.custom and profile.custom.commands)
 
 
-def limit_s(profile: Profile, generation_s: float) -> float:
-    """Return how long one process may be warmed, if `--duration` leaves a generation this time."""
+def limit_s(profile: Profile, generation_s: float, variants: int) -> float:
+    """Return how long one process may be warmed.
+
+    With `--duration`, the processes of so many `variants` share the time `generation_s`.
+    """
     if not profile.duration_s:
-        return LIMIT_S
-    processes = profile.starts_per_generation * len(profile.variants) * len(profile.handlers)
-    return generation_s / processes
+        return min(LIMIT_S_MAX, max(LIMIT_S_MIN, profile.seconds_expected / 2))
+    processes = profile.starts_per_generation * variants * len(profile.handlers)
+    return max(LEVEL_S_MIN, generation_s / processes)
+
+
+def generations(profile: Profile, warming_s: float) -> int:
+    """Return `Profile.generations` for a run without `--duration`; 0 if it needs no fewer."""
+    planned = sum(map(profile.restarts_at, range(profile.blocks)))
+    affordable = max(duration_plan.GENERATIONS_MIN, math.floor(GENERATIONS_S / max(warming_s, 1)))
+    return affordable if affordable < planned else 0
 
 
 def probe(profile: Profile, workload: str, variant: Variant) -> Asked:
@@ -70,36 +98,59 @@ def probe(profile: Profile, workload: str, variant: Variant) -> Asked:
     return Asked(variant, work, None, PROBE_S, profile.warm_up_s, keeps_connections=True)
 
 
-def find(flood: Flood, seconds_max: float) -> Settling:
-    """Flood a new process until its CPU time for a request has stopped falling."""
+def find(flood: Flood, level_s: float, seconds_max: float) -> Settling:
+    """Flood a new process until its CPU time for a request has stopped falling.
+
+    The flood ends after `seconds_max`, or after `level_s` if the process shows no cold start.
+    """
+    level_s = min(LEVEL_S, level_s)
+    seconds_max = max(LEVEL_S, seconds_max)  # In less time, noise could pass for a cold start.
     probes: list[Sequence[Window]] = []
+    curves: list[_Curve] = []
     begun = time.monotonic()
-    while True:
-        windows = flood()
+    while all(map(_is_served, windows := flood())):
         spent_s = (time.monotonic() - begun) / len(windows)
-        if not all(map(_is_served, windows)):  # The server must not be flooded before its rate.
-            return Settling(is_settled=False)
         probes.append(windows)
-        if len(probes) < 3:
+        if len(probes) < FIRST_PROBES:
             continue
-        sides = list(zip(*probes, strict=True))
-        is_warm = all(_is_hot(side) and _has_settled(side) for side in sides)
-        if is_warm or spent_s >= max(seconds_max, HOT_S):
-            break
-    cold = [side for side in sides if _starts_cold(side)]
-    return Settling(max(map(_requests_needed, cold), default=0), all(map(_has_settled, cold)))
+        curves = [_Curve(side) for side in zip(*probes, strict=True)]
+        unsure = [curve for curve in curves if not (curve.is_hot() and curve.has_settled())]
+        is_cold = any(curve.starts_cold() for curve in unsure)
+        if not unsure or spent_s >= (seconds_max if is_cold else level_s):
+            return _needed(curves)
+    needed = _needed(curves)
+    # A server that fails under a flood must not get one before its rate, unless it is known cold.
+    return needed if needed.requests else Settling(is_settled=False)
 
 
-def warm(flood: Flood, requests: int, seconds_max: float) -> bool:
+def _needed(curves: Sequence[_Curve]) -> Settling:
+    cold = [curve for curve in curves if curve.starts_cold()]
+    requests = max((curve.requests_needed() for curve in cold), default=0)
+    return Settling(requests, all(curve.has_settled() for curve in cold))
+
+
+def levelled(by_command: Mapping[str, Settling]) -> dict[str, Settling]:
+    """Give the commands that seem warm the shortest warm-up of those that start cold.
+
+    They run the same program, whose cold start may only have been too slight to show in them.
+    """
+    cold = [needed for needed in by_command.values() if needed.requests and needed.is_settled]
+    least = min(cold, key=lambda needed: needed.requests, default=Settling())
+    return {name: least if own == Settling() else own for name, own in by_command.items()}
+
+
+def warm(flood: Flood, needed: Settling, seconds_max: float) -> bool:
     """Give a new process its requests. Return False if it may still be cold."""
+    if not needed.is_settled:  # A long warm-up would not bring a verdict either.
+        seconds_max = min(seconds_max, LEVEL_S)
     served = 0
     begun = time.monotonic()
     while True:
         windows = flood()
         spent_s = (time.monotonic() - begun) / len(windows)
         served += min(window.count for window in windows)
-        if served >= requests or spent_s >= seconds_max or not all(map(_is_served, windows)):
-            return 2 * served >= requests  # The second half is only a margin.
+        if served >= needed.requests or spent_s >= seconds_max or not all(map(_is_served, windows)):
+            return 2 * served >= needed.requests  # The second half is only a margin.
 
 
 def _is_served(window: Window) -> bool:
@@ -107,34 +158,58 @@ def _is_served(window: Window) -> bool:
     return bool(window.count) and not (window.errors or window.rejected)
 
 
-def _thirds(windows: Sequence[Window]) -> tuple[Sequence[Window], ...]:
-    third = len(windows) // 3
-    return windows[: -2 * third], windows[-2 * third : -third], windows[-third:]
+def _accumulated_us(probes: Sequence[Window], role: str) -> list[float]:
+    """Return a role's CPU time before each probe, and at the end. An unknown cost counts as 1."""
+    used_us = (probe.count * (metrics.value(probe, role) or 1.0) for probe in probes)
+    return [0.0, *accumulate(used_us)]
 
 
-def _is_hot(windows: Sequence[Window]) -> bool:
-    cpu_s = sum(window.count * _cpu_us([window]) for window in windows) / 1e6
-    return cpu_s >= HOT_S or (len(windows) >= PROBES_MIN and _requests(windows) >= REQUESTS_MIN)
+class _Curve:
+    """The CPU time of one process against the requests that it has served, in three probes or more.
 
+    A position is the number of probes so far. A cost is relative to the load's own CPU time, which
+    follows the machine's speed: on a shared machine, that can double from one second to the next.
+    """
 
-def _has_settled(windows: Sequence[Window]) -> bool:
-    _, middle, last = _thirds(windows)
-    return _cpu_us(last) >= SETTLED_SHARE * _cpu_us(middle)
+    def __init__(self, probes: Sequence[Window]) -> None:
+        self._end = len(probes)
+        self._served = [0, *accumulate(probe.count for probe in probes)]
+        self._used_us = _accumulated_us(probes, "broker")
+        self._load_us = _accumulated_us(probes, "generator")
+        self._requests = self._served[-1]
+        self._middle = min(self._position(self._requests / 3), self._end - 2)
+        self._last = max(self._middle + 1, self._position(2 * self._requests / 3) - 1)
+        self._latest_cost = self._cost(self._last, self._end)
 
+    def _position(self, requests: float) -> int:
+        return min(self._end, bisect_left(self._served, requests))
 
-def _starts_cold(windows: Sequence[Window]) -> bool:
-    first, _, last = _thirds(windows)
-    return _cpu_us(first) > COLD_FACTOR * _cpu_us(last)
+    def _cost(self, begin: int, end: int) -> float:
+        used_us = self._used_us[end] - self._used_us[begin]
+        return used_us / (self._load_us[end] - self._load_us[begin])
 
+    def _may_compile(self) -> bool:
+        return self._cost(0, FIRST_PROBES) > COMPILING_FACTOR * self._latest_cost
 
-def _requests_needed(windows: Sequence[Window]) -> int:
-    first, middle, _ = _thirds(windows)
-    return _requests([*first, *middle] if _has_settled(windows) else windows)
+    def is_hot(self) -> bool:
+        """Whether a compiler would have begun its work."""
+        return self._end >= PROBES_MIN and self._requests >= REQUESTS_MIN
 
+    def starts_cold(self) -> bool:
+        """Whether the first requests cost clearly more than the latest."""
+        return self._may_compile() or self._cost(0, self._middle) > COLD_FACTOR * self._latest_cost
 
-def _requests(windows: Sequence[Window]) -> int:
-    return sum(window.count for window in windows)
+    def has_settled(self) -> bool:
+        """Whether the cost has stopped falling, and is unlikely to fall again."""
+        is_early = self._requests < COMPILED_REQUESTS and self._used_us[-1] < 1e6 * COMPILED_CPU_S
+        if is_early and self._may_compile():
+            return False
+        return self._latest_cost >= SETTLED_SHARE * self._cost(self._middle, self._last)
 
-
-def _cpu_us(windows: Sequence[Window]) -> float:
-    return fmean(metrics.value(window, "broker") or 0.0 for window in windows)
+    def requests_needed(self) -> int:
+        """Return twice the requests after which the cost was the latest one, or else all."""
+        for begin in range(1, self._last):
+            end = self._position(2 * self._served[begin])
+            if self._latest_cost >= SETTLED_SHARE * self._cost(begin, end):
+                return self._served[end]
+        return self._requests

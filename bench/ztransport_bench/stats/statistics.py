@@ -30,6 +30,7 @@ from ztransport_bench.record.scenario import Scenario, scenario_of
 from ztransport_bench.record.window import Window, responses_by_generation
 from ztransport_bench.stats import (
     background_work,
+    drift,
     follower_findings,
     intervals,
     machine_speed,
@@ -247,6 +248,8 @@ class Scene:
     offloads: list[Comparison] = field(default_factory=list)
     """In closed loop, the CPU time of the process that clients reach: behind each proxy that
     terminates TLS, divided by that with its own TLS."""
+    drifting: Sequence[str] = ()
+    """The variants whose cost had not settled. No comparison with one of them has a finding."""
 
     @property
     def noun(self) -> str:
@@ -384,6 +387,8 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
         by_scene.setdefault(scene_key(window), []).append(window)
     keys = sorted(by_scene, key=lambda key: _scene_order(scenario.workloads, *key))
     scenes = [_summarise_scene(run, by_scene[key], limits) for key in keys]
+    if drifting := drift.variants(scenario, windows):
+        scenes = [_with_drift(scene, drifting) for scene in scenes]
     disturbed = sum(_is_disturbed(window, run.manifest, scenario) for window in windows)
 
     # A sustained load at a scene's rate is part of that scene. Any other gets its own.
@@ -559,6 +564,23 @@ def _summarise_scene(run: Run, windows: Sequence[Window], limits: Limits) -> Sce
         tls_owner=scenario.tls_owner,
         is_http=scenario.is_http,
         offloads=[] if rate or scenario.targets else list(_compare_offloads(rows)),
+    )
+
+
+def _with_drift(scene: Scene, drifting: Sequence[str]) -> Scene:
+    """Withdraw the findings on variants whose cost had not settled."""
+
+    def withdrawn(comparison: Comparison) -> Comparison:
+        if comparison.over not in drifting and comparison.base not in drifting:
+            return comparison
+        verdict = intervals.NOT_RESOLVED if comparison.ratio.has_verdict else intervals.TOO_FEW
+        return replace(comparison, verdict=verdict, finding=intervals.INCONCLUSIVE)
+
+    return replace(
+        scene,
+        drifting=drifting,
+        comparisons=list(map(withdrawn, scene.comparisons)),
+        offloads=list(map(withdrawn, scene.offloads)),
     )
 
 

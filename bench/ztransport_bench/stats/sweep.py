@@ -389,6 +389,8 @@ def paired(scene: Scene | None, own: str, other: str, metric: str) -> Comparison
         return direct
     if inverse := scene.between(other, own, metric):
         return replace(inverse, over=own, base=other, ratio=inverse.ratio.raised(-1))
+    if own in scene.drifting or other in scene.drifting:
+        return None
     for third in (scene.baseline, st.TLS, scene.costs[0].variant):
         over = scene.between(own, third, metric)
         base = scene.between(other, third, metric)

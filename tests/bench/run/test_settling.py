@@ -12,7 +12,7 @@ from ztransport_bench.record.window import Window
 from ztransport_bench.run import duration_plan, settling
 from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.schedule import Schedule
-from ztransport_bench.run.settling import LIMIT_S, PROBE_S, Settling
+from ztransport_bench.run.settling import LEVEL_S, LIMIT_S_MAX, PROBE_S, Settling
 
 COMPILED_AT = 3_000
 CLOCK = SimpleNamespace(now=0.0, monotonic=lambda: CLOCK.now)
@@ -45,55 +45,103 @@ class Process:
         return [Window.of(line | {"seconds": PROBE_S} | self.facts)]
 
 
-@pytest.mark.parametrize("cost", [compiling, lambda served: max(50, 300 - served / 10)])
-def test_a_new_process_gets_the_requests_after_which_the_first_was_warm(cost):
-    found = settling.find(Process(cost).flood, LIMIT_S)
+def in_tiers(served):
+    """Tomcat's TLS, which is level between its two compilers."""
+    steps = [(100, 9_000), (600, 3_000), (8_500, 1_500), (14_000, 1_000), (16_500, 600)]
+    return next((us for end, us in steps if served < end), 370)
+
+
+def find(flood, seconds_max=LIMIT_S_MAX):
+    return settling.find(flood, LEVEL_S, seconds_max)
+
+
+@pytest.mark.parametrize(
+    ("cost", "cold"),
+    [
+        (compiling, COMPILED_AT),
+        (lambda served: max(50, 300 - served / 10), 2_500),
+        (lambda served: 500 if served < 6_000 else 100, 6_000),
+        (lambda served: 5_000 if served < 100 else 1_000, 100),
+        (in_tiers, 16_500),
+    ],
+)
+def test_a_new_process_gets_the_requests_after_which_the_first_was_warm(cost, cold):
+    found = find(Process(cost).flood)
     assert found.is_settled
     later = Process(cost)
-    assert settling.warm(later.flood, found.requests, LIMIT_S)
-    assert cost(later.served) == 50
-    assert later.probes <= 15
+    assert settling.warm(later.flood, found, LIMIT_S_MAX)
+    assert cold <= later.served <= 3 * cold
 
 
-@pytest.mark.parametrize(("us", "probes"), [(10, 6), (200, 15), (10_000, 15)])
+@pytest.mark.parametrize("seconds_max", [2, 8, 12, 20])
+def test_a_level_stretch_between_two_compilers_does_not_pass_for_settled(seconds_max):
+    assert not find(Process(in_tiers).flood, seconds_max).is_settled
+
+
+@pytest.mark.parametrize(("us", "probes"), [(10, 6), (200, 20), (10_000, 46)])
 def test_a_server_with_a_level_cost_gets_no_flood_before_its_rate(us, probes):
     process = Process(lambda _: us)
-    assert settling.find(process.flood, LIMIT_S) == Settling(0, is_settled=True)
+    assert find(process.flood) == Settling(0, is_settled=True)
     assert process.probes == probes
 
 
-def test_a_cost_that_keeps_falling_ends_at_the_limit_and_is_not_called_settled():
-    process = Process(lambda served: 3_000 / (100 + served) ** 0.4)
-    found = settling.find(process.flood, LIMIT_S)
-    assert found == Settling(process.served, is_settled=False)
-    assert process.probes * PROBE_S <= LIMIT_S
+def test_a_cost_that_keeps_falling_ends_at_the_limit_and_later_warm_ups_are_short():
+    def falling(served):
+        return 30_000 / (100 + served) ** 0.4
+
+    process, later = Process(falling), Process(falling)
+    found = find(process.flood, 20)
+    assert not found.is_settled
+    assert 15 < process.probes * PROBE_S <= 20
+    settling.warm(later.flood, found, 20)
+    assert later.probes * PROBE_S <= LEVEL_S
 
 
 @pytest.mark.parametrize("facts", [{"rejected": 5}, {"errors": {"Timeout": 1}}])
 def test_a_server_that_refuses_full_load_is_not_flooded_again(facts):
     process = Process(compiling, **facts)
-    assert settling.find(process.flood, LIMIT_S) == Settling(0, is_settled=False)
+    assert find(process.flood) == Settling(0, is_settled=False)
     assert process.probes == 1
 
 
 def test_both_sides_get_the_warm_up_of_the_colder_one():
     level, cold = Process(lambda _: 200), Process(compiling)
-    found = settling.find(lambda: [*level.flood(), *cold.flood()], LIMIT_S)
-    assert found.requests > COMPILED_AT
+    assert find(lambda: [*level.flood(), *cold.flood()]).requests > COMPILED_AT
+
+
+def test_a_machine_that_gets_faster_is_no_cold_start():
+    def flood():
+        factor = 2 if CLOCK.now < 3 else 1
+        CLOCK.now += PROBE_S
+        costs = {"broker": 500 * factor, "generator": 100 * factor}
+        return [Window.of(window(load="closed", count=200 // factor, costs=costs))]
+
+    assert find(flood) == Settling()
+
+
+def test_a_command_that_seems_warm_gets_the_shortest_warm_up_of_the_others():
+    found = {"plain": Settling(), "tls": Settling(900), "mtls": Settling(2_000)}
+    assert settling.levelled(found) == found | {"plain": Settling(900)}
 
 
 def test_a_warm_up_that_is_cut_short_says_so():
     process = Process(compiling)
-    assert not settling.warm(process.flood, 2 * COMPILED_AT, 0.3)
+    assert not settling.warm(process.flood, Settling(2 * COMPILED_AT), 0.3)
     assert process.probes == 3
 
 
-@pytest.mark.parametrize(("duration_s", "warming_s"), [(10, 0), (60, 20), (600, 200)])
+@pytest.mark.parametrize(("warming_s", "generations"), [(0, 0), (10, 0), (20, 6), (200, 3)])
+def test_long_warm_ups_get_fewer_restarts(warming_s, generations):
+    profile = Job(Settings(command="serve {port}", method="/"), "run").profile
+    assert settling.generations(profile, warming_s) == generations
+
+
+@pytest.mark.parametrize(("duration_s", "warming_s"), [(10, 12), (60, 20), (600, 200)])
 def test_the_warm_ups_get_a_third_of_the_duration_if_a_verdict_leaves_that(duration_s, warming_s):
     profile = Job(Settings(handler="json:dumps", variant="plain,tls"), "run").profile
     processes = 2 * (1 + duration_plan.GENERATIONS_MIN)
     profile = replace(profile, duration_s=duration_s)
-    limit_s = settling.limit_s(profile, duration_plan.warming_s(profile))
+    limit_s = settling.limit_s(profile, duration_plan.warming_s(profile), 2)
     assert processes * limit_s == pytest.approx(warming_s)
 
 

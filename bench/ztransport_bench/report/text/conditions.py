@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 
 from ztransport_bench.host.tls_settings import GROUP_TITLES
-from ztransport_bench.plan.variants import AUTO, GATEWAY_TLS
+from ztransport_bench.plan.variants import AUTO, CONTROLS, GATEWAY_TLS
 from ztransport_bench.record import Record, origin, processors
 from ztransport_bench.record.scenario import Scenario, scenario_of
 from ztransport_bench.report.format import words
@@ -305,13 +305,29 @@ def background_notes(summary: Summary) -> Iterator[str]:
 
 def _cold_notes(summary: Summary) -> Iterator[str]:
     scenario = summary.scenario
-    if scenario.settling.get("is_settled", True):
+    if summary.scenes and (drifting := summary.scenes[0].drifting):
+        measured = [name for name in drifting if name not in CONTROLS] or drifting
+        names = words.listed([words.brief_way(name, scenario.tls_owner) for name in measured])
+        yield (
+            f"The run cannot tell the cost of {names}: the CPU time had not settled, so "
+            f"{scenario.program} may have been measured cold. {_longer_warm_up(scenario)}"
+        )
         return
-    if scenario.settling["requests"]:
+    warm_ups = [scenario.settling, *scenario.warm_ups.values()]
+    unsettled = [needed for needed in warm_ups if not needed.get("is_settled", True)]
+    if not unsettled:
+        return
+    if unsettled[0]["requests"]:
         cause = "its CPU time had not settled when the warm-up ended. Give a longer --duration"
     else:
         cause = "it did not serve every request at full load, so it got no warm-up"
     yield f"{scenario.program} may have been measured cold: {cause}."
+
+
+def _longer_warm_up(scenario: Scenario) -> str:
+    if scenario.duration_s:
+        return "Give a longer --duration, or none."
+    return "A long --duration, such as 1h, leaves more time to warm it."
 
 
 def _crash_notes(manifest: Record) -> Iterator[str]:

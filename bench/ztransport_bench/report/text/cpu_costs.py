@@ -85,6 +85,8 @@ def added_percent(scene: Scene, variant: str, metric: str = st.SERVER_CPU) -> st
     comparison = paired(scene, variant, st.PLAIN, metric)
     if comparison is None or scene.obstacle(variant, st.PLAIN):
         return ""
+    if variant in scene.drifting or st.PLAIN in scene.drifting:
+        return words.CANNOT_TELL
     ratio = comparison.ratio
     percent = round(100 * (ratio.median - 1))
     if not ratio.has_verdict:
