@@ -37,6 +37,7 @@ from ztransport_bench.changes import workload_matching
 from ztransport_bench.host.placement import BROKER_SIDECAR
 from ztransport_bench.plan.variants import GATEWAY_TLS, REFERENCE
 from ztransport_bench.record import Run, origin, validity
+from ztransport_bench.record.redaction import METADATA_HASHES
 from ztransport_bench.record.window import Window
 from ztransport_bench.stats import intervals, metrics, tails
 from ztransport_bench.stats import statistics as st
@@ -309,16 +310,23 @@ def is_above_stated(summary: Summary, scene: Scene) -> bool:
     return stated is not None and scene.rate > (stated.rate or 0)
 
 
+def _reference_workload(run: Run) -> dict[str, object]:
+    """Describe a run's reference. It has no metadata, which older records state as empty hashes."""
+    description = dict(run.scenario.reference or {})
+    description.pop(METADATA_HASHES, None)
+    return description
+
+
 def without_reference(a: Run, b: Run) -> str | None:
     """Explain why the runs cannot be corrected for a change in machine speed; None if they can.
 
     The reference runs on ztransport and Python, so across builds the correction would hide a slower
     library.
     """
-    reference = a.scenario.reference
+    reference = _reference_workload(a)
     old_environment = a.manifest["environment"]
     new_environment = b.manifest["environment"]
-    if not reference or reference != b.scenario.reference:
+    if not reference or reference != _reference_workload(b):
         cause = "The runs have no reference in common"
     elif any(old_environment.get(key) != new_environment.get(key) for key in SAME_BUILD):
         cause = "The reference ran on different builds of ztransport or Python"

@@ -116,15 +116,17 @@ def _read_folder(path: Path) -> Bodies:
     return Bodies(files=tuple(map(_read_body, files)), names=tuple(map(str, files)))
 
 
-def metadata(given: Mapping[str, object] | Iterable[object]) -> Metadata:
-    """Parse a mapping or KEY=VALUE words. Errors never show a value, which may be a token."""
+def metadata(
+    given: Mapping[str, object] | Iterable[object], *, are_headers: bool = False
+) -> Metadata:
+    """Parse a mapping or KEY=VALUE words. Errors never show a value, which may be a token.
+
+    A header's name has no colon, so it may also be written as "Name: value".
+    """
     if isinstance(given, Mapping):
         pairs = [(str(key), _value_as_text(key, value)) for key, value in given.items()]
     else:
-        words = [str(word).partition("=") for word in given]
-        if not all(equals for _, equals, _ in words):
-            raise BenchError("--metadata: write KEY=VALUE, such as tenant=eu")
-        pairs = [(key.strip(), value) for key, _, value in words]
+        pairs = [_split_pair(str(word), is_header=are_headers) for word in given]
     try:
         sizes = [(len(key.encode()), len(value.encode())) for key, value in pairs]
     except UnicodeError:
@@ -138,6 +140,16 @@ def metadata(given: Mapping[str, object] | Iterable[object]) -> Metadata:
     if total > total_max:
         raise BenchError(f"--metadata: give at most {total_max:,} bytes")
     return tuple(pairs)
+
+
+def _split_pair(word: str, *, is_header: bool) -> tuple[str, str]:
+    key, equals, value = word.partition("=")
+    if is_header and ":" in key:
+        name, _, value = word.partition(":")
+        return name.strip(), value.strip()
+    if not equals:
+        raise BenchError("--metadata: write KEY=VALUE, such as tenant=eu")
+    return key.strip(), value
 
 
 def as_headers(pairs: Metadata) -> Metadata:
@@ -156,7 +168,7 @@ def as_http_headers(pairs: Metadata) -> Metadata:
     for key, value in pairs:
         if not HTTP_HEADER.fullmatch(key):
             raise BenchError(
-                "metadata: write a header as NAME=VALUE, such as content-type=application/json, "
+                "metadata: write a header as 'Name: value', such as 'Accept: application/json', "
                 "and leave content-length and transfer-encoding to the run"
             )
         if not value.replace("\t", " ").isprintable():

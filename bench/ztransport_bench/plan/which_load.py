@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import math
-import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import handler as handlers
-from ztransport_bench.plan import messages, payloads, quantities, variants
+from ztransport_bench.plan import http_request, messages, payloads, quantities, variants
 from ztransport_bench.plan.handler import TIMESTAMP_BYTES
 from ztransport_bench.plan.payloads import SIZE_MAX, Bodies
 from ztransport_bench.plan.quantities import shown_size
@@ -43,11 +42,7 @@ CLIENT_PATTERNS = ("request", "gateway", "cluster")
 CLIENT_IN_FLIGHT = 16
 COMMAND_PATTERNS = ("request", "connect", GRPC)
 """The patterns that need neither ztransport's gateway nor its queues."""
-_HTTP_CALL = re.compile(r"[A-Z]+ /[!-~]*")
-_LIKE_HTTP = re.compile(r"(?is)\S+\s.*|/[^.]*|https?://.*|get|head|post|put|patch|delete")
-"""What a user may write for an HTTP request, and is unlikely to mean as any other call."""
 _WITH_BODY = ("POST", "PUT", "PATCH")
-_HTTP_EXAMPLE = "--method 'GET /path'"
 
 
 def parse_load(
@@ -56,8 +51,10 @@ def parse_load(
     """Build a workload that still lacks its server. Raises BenchError."""
     if settings.client is not None:
         return _client_load(settings, settings.client, endpoints, pattern, brokers)
-    if _is_http(settings, endpoints):
-        return _http_load(settings, pattern)
+    request = _http_request(settings, endpoints)
+    _check_protocol(settings, endpoints, is_http=request is not None)
+    if request is not None:
+        return _http_load(settings, pattern, request)
     method, payload = _method_and_payload(settings, pattern, endpoints)
     size = _message_size(settings.size, payload, THROUGH_GATEWAY.get(pattern, pattern))
     load = _generated_load(settings, pattern, size, payload)
@@ -96,42 +93,59 @@ def _generated_load(
     )
 
 
-def _is_http(settings: Settings, endpoints: Sequence[Target]) -> bool:
-    """Whether the load is HTTP/1.1. Raises BenchError if --method does not suit the server."""
+def _http_request(settings: Settings, endpoints: Sequence[Target]) -> str | None:
+    """Return the HTTP request of --method; None if that is a subject or a gRPC method."""
+    if not (endpoints or settings.given("command")):
+        return None
+    method = str(settings.method or "")
+    if endpoints:
+        is_page = any(target.protocol == HTTP for target in endpoints)
+    else:
+        is_grpc = settings.pattern == GRPC or settings.given("descriptor_set")
+        is_page = not (is_grpc or http_request.is_grpc_path(method))
+    has_body = settings.given("size", "sizes", "payload")
+    request = http_request.parse(method, default_verb="GET" if is_page else None)
+    # A request with a body may change the server's data, so its verb is not guessed.
+    if request and has_body and method.strip().startswith("/"):
+        raise BenchError("a request with a body needs its verb: write --method 'POST /path'")
+    return request
+
+
+def _check_protocol(settings: Settings, endpoints: Sequence[Target], *, is_http: bool) -> None:
+    """Raise BenchError if --method does not suit the server."""
     method = str(settings.method or "").strip()
-    is_http = bool(_HTTP_CALL.fullmatch(method))
     for target in endpoints:
         if target.protocol == TCP:
             raise BenchError(f"{target.title} may speak any protocol: give your own --client")
         if target.protocol == HTTP and not is_http:
             raise BenchError(
-                f"{target.title} is HTTP/1.1: give {_HTTP_EXAMPLE}; for gRPC, write "
+                f"{target.title} is HTTP/1.1: give {http_request.EXAMPLE}; for gRPC, write "
                 f"{'grpcs' if target.is_encrypted else 'grpc'}://"
             )
         if is_http and target.protocol != HTTP:
             raise BenchError(f"{target.title} gets no HTTP requests: write http:// or https://")
     if not settings.given("command"):
-        return is_http and bool(endpoints)
+        return
     if not method:
-        raise BenchError(f"--command needs a load: give {_HTTP_EXAMPLE}, or your own --client")
-    if not is_http and _LIKE_HTTP.fullmatch(method) and settings.pattern != GRPC:
         raise BenchError(
-            f"for HTTP, write {_HTTP_EXAMPLE}: the verb in capitals, a space, and a path whose "
-            "spaces and other special characters are percent-encoded"
+            f"--command needs a load: give {http_request.EXAMPLE}, or your own --client"
         )
-    return is_http
+    if not is_http and http_request.resembles_request(method) and settings.pattern != GRPC:
+        raise BenchError(
+            f"for HTTP, write {http_request.EXAMPLE}: a verb and a path from its first slash, "
+            "without a host"
+        )
 
 
-def _http_load(settings: Settings, pattern: str) -> Workload:
+def _http_load(settings: Settings, pattern: str, method: str) -> Workload:
     """Build the load of HTTP/1.1, which has one request in flight on each connection."""
     if pattern == GRPC:
         flag = "--descriptor-set" if settings.descriptor_set else f"--pattern {GRPC}"
         raise BenchError(f"{flag} is for gRPC, and --method is an HTTP request: change one of them")
-    method = str(settings.method).strip()
     payload = payloads.payload(settings.payload)
     has_body = settings.given("size", "payload") or method.partition(" ")[0] in _WITH_BODY
     size = _message_size(settings.size, payload, pattern) if has_body else 0
-    title = _describe_call(pattern, method, None)
+    title = _describe_call(pattern, http_request.redacted(method), None)
     load = dataclasses.replace(
         _generated_load(settings, pattern, size, payload),
         title=f"{title}, {_describe_payload(size, payload)}" if has_body else title,
@@ -246,6 +260,8 @@ def implies_grpc(settings: Settings) -> bool:
     """
     if settings.given("server", "descriptor_set"):
         return True
+    if _http_request(settings, ()):
+        return False
     method = str(settings.method or "").strip()
     if not messages.METHOD.fullmatch(method) or settings.loop == "trio":
         return False
@@ -296,7 +312,8 @@ def _encode_as_protobuf(
 
 def _parse_metadata(settings: Settings, protocol: str) -> payloads.Metadata:
     given = settings.metadata
-    pairs = payloads.metadata(given if isinstance(given, Mapping) else as_list(given))
+    words = given if isinstance(given, Mapping) else as_list(given)
+    pairs = payloads.metadata(words, are_headers=protocol in (HTTP, GRPC))
     return checked_metadata(pairs, protocol)
 
 

@@ -21,7 +21,7 @@ from typing import Any, BinaryIO
 
 from ztransport_bench.host import sudo
 from ztransport_bench.host.errors import BenchError
-from ztransport_bench.record import reformatting
+from ztransport_bench.record import redaction, reformatting
 from ztransport_bench.record.file import (
     SCHEMA_VERSION,
     Record,
@@ -270,7 +270,7 @@ def _read_manifest(path: Path) -> Record:
         raise _manifest_error(path, violation)
     if fault := reformatting.integer_as_float(_load_schema("manifest"), manifest):
         raise BenchError(f"{source}: {fault}: it was reformatted; restore it")
-    return manifest
+    return redaction.without_secrets(manifest)
 
 
 def _syntax_error(content: bytes) -> str:

@@ -37,6 +37,45 @@ def test_a_command_continues_the_one_before_and_its_values_are_quoted():
     assert words == ["serve", "--secret", "hunter2", "::1", "7", "a b", "$HOME", "c;d"]
 
 
+def test_braces_that_are_no_placeholders_reach_the_server():
+    own = "'{time} {{message}} %({referer}i)s {upstream_hostport}' '{host''}'"
+    server = plan(command=f"serve {{port}} {own}").custom.handler
+    assert command_option.filled(server, "plain", {"port": 7}) == f"serve 7 {own}"
+
+
+@pytest.mark.parametrize(
+    ("typed", "sent"),
+    [
+        ("get /items", "GET /items"),
+        (" GET  /items HTTP/1.1 ", "GET /items"),
+        ("/", "GET /"),
+        ("/index.html", "GET /index.html"),
+        ("/api/v1.0/items", "GET /api/v1.0/items"),
+        ("/index.php/Main_Page", "GET /index.php/Main_Page"),
+        ("/search?q=café noir&a=%2F[1]+b", "GET /search?q=caf%C3%A9%20noir&a=%2F[1]+b"),
+        ("GET /a\r\nHost: b", "GET /a%0D%0AHost:%20b"),
+    ],
+)
+@pytest.mark.parametrize("given", [{}, TARGET | {"target": "a=http://localhost"}])
+def test_a_request_is_read_as_people_type_it(typed, sent, given):
+    work = plan(method=typed, **given).custom
+    assert (work.protocol, work.pattern, work.method) == ("http", "request", sent)
+
+
+@pytest.mark.parametrize(
+    "given", [{"method": "/shop.Orders/Place"}, {"method": "/Orders/Place", "pattern": "grpc"}]
+)
+def test_a_grpc_method_may_begin_with_a_slash(given):
+    assert plan(**given).custom.protocol == "grpc"
+
+
+def test_a_header_is_split_at_its_first_colon_or_equals_sign():
+    typed = ["Accept: text/html;q=0.9", "referer=http://a", "Authorization:Basic YQ=="]
+    sent = {"Accept": "text/html;q=0.9", "referer": "http://a", "Authorization": "Basic YQ=="}
+    assert dict(plan(metadata=typed).custom.metadata) == sent
+    assert plan(method="orders", metadata="a:b=c").custom.metadata == (("a:b", "c"),)
+
+
 def test_the_shells_own_braces_are_left_alone():
     server = plan(command="serve ${home} ${PORT:-{port}} '{\"a\": 1}'").custom.handler
     filled = command_option.filled(server, "plain", {"port": 7})
@@ -98,7 +137,7 @@ def test_the_load_follows_from_the_method_or_the_client(given, protocol, size, i
     ("given", "message"),
     [
         ({"command": "serve hunter2"}, "first --command, for plaintext, lacks {port}"),
-        ({"command": "serve {port} {certfile}"}, "has {certfile}: choose among {host}"),
+        ({"command": [COMMANDS[0], "... {certfile} {key}"]}, "for TLS, lacks {cert}"),
         ({"command": "serve {port} {cert} {key}"}, "give a command without TLS before it"),
         ({"command": "... {port}"}, "nothing for ... to continue"),
         ({"command": [COMMANDS[0], "{cert} {key}"]}, "lacks {port}: begin it with ..."),
@@ -108,10 +147,10 @@ def test_the_load_follows_from_the_method_or_the_client(given, protocol, size, i
         ({"command": [["serve", "hunter2"]]}, "give a line of text"),
         ({"command": COMMANDS[0], "variant": "tls"}, "--variant tls needs the second --command"),
         ({"method": None}, "--command needs a load"),
-        ({"method": "/api/items"}, "for HTTP, write --method 'GET /path'"),
-        ({"method": "get /items"}, "the verb in capitals"),
-        ({"method": "GET /a b"}, "percent-encoded"),
-        ({"metadata": "Accept: a=b"}, "write a header as NAME=VALUE"),
+        ({"method": "GET items?key=hunter2"}, "for HTTP, write --method 'GET /path'"),
+        ({"method": "http://localhost/items?key=hunter2"}, "without a host"),
+        ({"method": "/orders", "size": 3}, "needs its verb"),
+        ({"metadata": "Ac cept: hunter2"}, "write a header as 'Name: value'"),
         ({"metadata": "content-length=3"}, "leave content-length"),
         ({"metadata": {"a": "hunter2\r\nb: c"}}, "in one line"),
         ({"connections": 2, "in_flight": 4}, "one request on each connection"),
