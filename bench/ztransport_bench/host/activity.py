@@ -13,6 +13,8 @@ import psutil
 from ztransport_bench.host import environment
 
 POLL_S = 0.0003
+_LISTENING = "0A"
+"""The state of a listener in /proc/net/tcp, whose receive queue is its accept queue."""
 
 Ports = tuple[int, int]
 """The local and the remote port of a TCP connection."""
@@ -86,6 +88,21 @@ def listeners(pids: Iterable[int]) -> set[tuple[str, int]]:
     """Return the host and port of each TCP socket on which these processes listen."""
     sockets = [link for pid in pids for link in _tcp_sockets(pid)]
     return {tuple(link.laddr) for link in sockets if link.status == psutil.CONN_LISTEN}
+
+
+def unaccepted(port: int) -> int:
+    """Count the connections to a port that wait for their server to accept them."""
+    count = 0
+    for table in ("tcp", "tcp6"):
+        with suppress(FileNotFoundError), Path("/proc/net", table).open() as rows:
+            next(rows)
+            for row in rows:
+                _, local, _, state, queues, *_ = row.split()
+                if state != _LISTENING:  # The kernel lists the listeners first.
+                    break
+                if int(local.partition(":")[2], 16) == port:
+                    count += int(queues.partition(":")[2], 16)
+    return count
 
 
 def _tcp_sockets(pid: int) -> list[Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 CLIENTS = 8
@@ -17,12 +17,18 @@ CLIENTS = 8
 TIMEOUT_S = 1.0
 
 
-def come_and_go(listener: tuple[str, int], certificate_and_key: Sequence[str]) -> None:
-    """Open and close some connections, with TLS if there is a certificate. They send no data."""
+def come_and_go(
+    listener: tuple[str, int], certificate_and_key: Sequence[str], await_accept: Callable[[], None]
+) -> None:
+    """Open and close some connections, with TLS if there is a certificate. They send no data.
+
+    `await_accept` returns once the server has accepted all connections so far.
+    """
     context = _context(*certificate_and_key) if certificate_and_key else None
     for _ in range(CLIENTS):
         try:
             with socket.create_connection(listener, TIMEOUT_S) as connection:
+                await_accept()
                 if context:
                     # A simple server would not survive a broken handshake.
                     with (
@@ -31,7 +37,8 @@ def come_and_go(listener: tuple[str, int], certificate_and_key: Sequence[str]) -
                     ):
                         secured.unwrap()
         except OSError:  # The verification explains what is wrong, if anything.
-            return
+            break
+    await_accept()  # With TCP_DEFER_ACCEPT, a connection is queued only once it has data or ends.
 
 
 def _context(certificate: str, key: str) -> ssl.SSLContext:

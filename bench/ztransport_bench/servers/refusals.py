@@ -26,6 +26,7 @@ CALL_REMEDIES = {
     "UNKNOWN": "the servicer raised an exception",
     "DEADLINE_EXCEEDED": "a call may take 5 s",
     "DeadlineExceeded": "a call may take 5 s",
+    "WrongReply": "ask for a reply that is well-formed and within that limit",
 }
 HTTP_REMEDIES = {
     "3..": "a redirect is cheaper than the page, so give --method its destination, or turn it off",

@@ -21,7 +21,7 @@ from ztransport_bench.plan.variants import MTLS, PLAIN, TLS, Hop, Variant
 from ztransport_bench.plan.workloads import Entry, Workload
 from ztransport_bench.record import validity
 from ztransport_bench.servers import refusals
-from ztransport_bench.testbed import follower_watch
+from ztransport_bench.testbed import follower_watch, readiness
 from ztransport_bench.testbed.clients import IDLE_CALLS_MAX, NOT_DIALLED
 from ztransport_bench.testbed.hosts import HostLost, Hosts
 from ztransport_bench.testbed.load_generator import CLUSTER, Asked, Result
@@ -68,6 +68,19 @@ class Verifier:
     cluster_hops: dict[str, list[dict[str, object]]] = field(default_factory=dict)
     """What a capture showed on each hop of a cluster, by the variant's name."""
 
+    def await_ready(self, variant: Variant) -> None:
+        """Wait for the first answer of a command's new server. Raises BenchError at its limit.
+
+        The user's client is left alone, because each setup of it may change the server's state.
+        """
+        work = self.work
+        if work is None or not work.commands or work.client or variant.is_reference:
+            return
+        spec = replace(self._calls(variant, work.via), calls_max=1, repeats_bodies=False)
+        if cause := readiness.await_answer(spec, self.measure, self.tell):
+            self.hosts.broker.note_failure(variant)
+            raise _failure(spec, cause, f"see its log, and {_check_command(spec)}")
+
     def verify(self, variant: Variant, entries: Sequence[Entry], wanted: dict[str, str]) -> None:
         """Check a variant whose TLS must have the `wanted` parameters.
 
@@ -88,6 +101,8 @@ class Verifier:
             if wanted["group"] == GROUP and self._answers_with_fallback_group(spec):
                 raise GroupChanged from None
             self.hosts.broker.note_failure(variant)
+            if spec.work.commands and (ended := self.hosts.broker.ended(variant)):
+                raise _failure(spec, ended, "see its log") from None
             raise
 
     def _answers_with_fallback_group(self, spec: Asked) -> bool:

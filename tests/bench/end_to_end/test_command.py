@@ -1,12 +1,14 @@
 """`--command`: the keeper of a server, the verification of its variants, and `client(server)`."""
 
 import contextlib
+import json
 import os
 import shlex
 import signal
 import socket
 import subprocess
 import sys
+import threading
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,14 +17,15 @@ import pytest
 
 import ztransport_bench
 from tests.support.waiting import block_until
-from ztransport_bench.host import tls_settings
+from ztransport_bench.host import accounts, processes, tls_settings
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.processes import is_ending
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.planning import profile_of
 from ztransport_bench.plan.settings import Settings
-from ztransport_bench.servers import command_keeper, first_clients
-from ztransport_bench.testbed import command_server
+from ztransport_bench.proxies import Ports
+from ztransport_bench.servers import command_keeper, first_clients, start_up
+from ztransport_bench.testbed import command_server, readiness
 from ztransport_bench.testbed.hosts import Hosts
 from ztransport_bench.testbed.load_generator import Asked
 from ztransport_bench.testbed.session import Session
@@ -31,14 +34,23 @@ PYTHON = shlex.quote(sys.executable)
 WEB = f"{PYTHON} web.py {{port}}"
 FILES = {
     "web.py": """
-import http.server, os, ssl, sys
+import http.server, os, ssl, sys, time
+
+first = list(filter(None, os.environ.get("FIRST", "").split(",")))
 
 class Page(http.server.BaseHTTPRequestHandler):
     protocol_version, wbufsize, disable_nagle_algorithm = "HTTP/1.1", -1, True
     timeout = float(os.environ.get("IDLE_S", 600))
 
     def do_GET(self):
-        self.send_response(int(self.path[1:] or 200))
+        status = first.pop() if first else self.path[1:].partition("?")[0]
+        if status == "exit":
+            os._exit(7)
+        if status == "hold":  # It stands for the timeout, which would take 5 s.
+            self.close_connection = True
+            return time.sleep(0.3)
+        self.send_response(int(status or 200))
+        self.send_header("Padding", "x" * int(os.environ.get("PADDING", 1)))
         self.send_header("Content-Length", "0")
         self.end_headers()
 
@@ -121,7 +133,7 @@ def keeper_of(command, port, *pems):
 
 @pytest.mark.parametrize("end", ["signal", "end of input"])
 def test_a_keeper_ends_a_daemon_that_ignores_sigterm_and_its_worker(end):
-    port = command_server.free_port(command_server.Ports(), "127.0.0.1")
+    port = Ports().unreserved("127.0.0.1")
     with keeper_of(f"{PYTHON} daemon.py {port}", port) as keeper:
         assert f"127.0.0.1:{port}" in keeper.stdout.readline()
         pids = [child.pid for child in psutil.Process(keeper.pid).children(recursive=True)]
@@ -152,7 +164,103 @@ def test_a_listener_that_the_command_did_not_start_is_refused(command):
         socket.create_server(("127.0.0.1", 0)) as other,
         keeper_of(command, other.getsockname()[1]) as keeper,
     ):
-        assert "a process that it did not start" in keeper.stdout.readline()
+        error = keeper.stdout.readline()
+    assert "a process that it did not start" in error
+    assert f"pid {os.getpid()}" in error
+
+
+def test_the_port_of_a_command_is_none_that_the_kernel_gives_to_another_program():
+    low, high = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+    if low <= 20_000:
+        pytest.skip("the kernel hands out nearly all ports")
+    ports = Ports()
+    chosen = {ports.unreserved("127.0.0.1") for _ in range(50)}
+    assert len(chosen) == 50
+    assert chosen.isdisjoint(range(low, high + 1))
+
+
+def test_the_children_of_every_thread_belong_to_a_process(monkeypatch):
+    # Not every kernel has these lists, so the test supplies them.
+    lists = {os.getpid(): "11 12 "}
+    monkeypatch.setattr(Path, "read_text", lambda path: lists.get(int(path.parent.name), ""))
+    is_done = threading.Event()
+    launcher = threading.Thread(target=is_done.wait)
+    launcher.start()
+    lists[launcher.native_id] = "13 "
+    children = processes.children_of(os.getpid())
+    is_done.set()
+    launcher.join()
+    assert sorted(children) == [11, 12, 13]
+
+
+def test_a_server_that_listens_before_it_has_loaded_is_ready_once_it_accepts():
+    Path("late.py").write_text(
+        "import select, socket, sys, time\n"
+        "listener = socket.create_server(('127.0.0.1', int(sys.argv[1])))\n"
+        "select.select([listener], [], [])\n"
+        "time.sleep(0.3)\n"
+        "open('loaded', 'w').close()\n"
+        "while True: listener.accept()\n"
+    )
+    assert "loaded" in tried(f"{PYTHON} late.py {{port}}").changed_files
+
+
+@pytest.mark.parametrize("fault", ["FIRST=503,503,503", "FIRST=hold"])
+def test_each_start_waits_until_the_server_answers(fault, monkeypatch):
+    monkeypatch.setattr(readiness, "TIMED_OUT_S", 0.2)
+    with begun("plain", work_of(f"{fault} {WEB}")) as (session, spec):
+        session.isolate(spec.variant)
+        said = session.measure(spec).measured.said
+        assert (said["errors"], said["statuses"]) == ({}, {})
+
+
+def test_a_server_that_stays_unavailable_is_refused_at_the_limit(monkeypatch):
+    work = work_of(WEB, method="GET /503")
+    with begun("plain", work_of(WEB)) as (session, spec):
+        monkeypatch.setattr(start_up, "limit_s", lambda _: 0)
+
+        def measure(asked):
+            return session.measure(asked).measured.said
+
+        cause = readiness.await_answer(replace(spec, work=work), measure, print)
+    assert cause == "it was not ready within 0 s (HTTP 503)"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
+def test_a_server_that_drops_root_can_use_its_folder_and_key_but_other_people_cannot(tmp_path):
+    files = tls_settings.issue(tmp_path)
+    commands = ["setpriv --reuid=54321 serve"]
+    with command_server.placeholders(("127.0.0.1", 1), files, commands) as values:
+
+        def can(uid, *command):
+            return not subprocess.call(command, user=uid, group=uid, extra_groups=[], cwd="/")
+
+        for uid, is_allowed in {accounts.NOBODY: True, 54321: True, 54322: False}.items():
+            assert can(uid, "test", "-r", values["key"]) == is_allowed
+            assert can(uid, "mkdir", values["dir"] / str(uid)) == is_allowed
+            assert not can(uid, "test", "-w", values["key"])
+        assert values["key"].stat().st_mode & 0o777 == 0o640  # as PostgreSQL requires
+
+
+def test_no_secret_reaches_a_record_page_or_export():
+    runs = ztransport_bench.measure(
+        command=WEB,
+        method="get /?api_key=hunter2-key",
+        metadata="Authorization: Bearer hunter2",
+        variant="plain",
+        connections=1,
+        rate=100,
+        blocks=1,
+        seconds=0.2,
+        directory="out",
+        csv="out.csv",
+    )
+    texts = [file.read_text() for file in (*Path("out").iterdir(), Path("out.csv"))]
+    assert "hunter2" not in "".join([*texts, str(ztransport_bench.answer(runs))])
+    manifest = json.loads(Path("out/manifest.json").read_text())
+    assert manifest["secrets_scrypt"] is None
+    assert manifest["scenario"]["custom"]["method"] == "GET /?api_key=..."
+    assert manifest["scenario"]["custom"]["metadata_keys"] == ["Authorization"]
 
 
 def test_an_address_beyond_loopback_is_refused(monkeypatch):
@@ -210,6 +318,19 @@ def test_a_variant_that_would_flatter_the_server_is_refused(name, work, message)
         pass
 
 
+@pytest.mark.parametrize(
+    ("fault", "message"),
+    [
+        ("PADDING=70000", "head is longer than 64 KiB; ask for a reply"),
+        ("FIRST=exit,200", "web.py ended with status 7; see its log"),
+    ],
+)
+def test_a_failure_behind_a_working_tls_does_not_blame_that(fault, message):
+    work = work_of(f"{fault} {WEB}", "... {cert} {key}")
+    with pytest.raises(BenchError, match=message), begun("tls", work):
+        pass
+
+
 def test_a_clients_library_negotiates_the_runs_suite_and_outlasts_closed_connections():
     work = work_of(f"IDLE_S=1 {WEB}", "... {cert} {key}", client="load:client")
     suite = "TLS_CHACHA20_POLY1305_SHA256"
@@ -230,7 +351,6 @@ def test_a_servers_log_is_kept_only_after_a_failure_and_a_crash_is_restarted():
         assert session.hosts.broker.standard_error() == ("", "")
         stack = session.stack(spec.variant)
         os.kill(stack.pids["broker"][-1], signal.SIGKILL)
-        block_until(lambda: stack.ended)
         assert session.measure(spec).mishaps[0] == "web.py ended with status 137"
         assert session.measure(spec).mishaps == ()
         assert "banner" in session.hosts.broker.standard_error()[0]
@@ -238,7 +358,7 @@ def test_a_servers_log_is_kept_only_after_a_failure_and_a_crash_is_restarted():
 
 @pytest.mark.parametrize("load", [{"method": "GET /"}, {"client": "load:client"}])
 def test_a_running_server_is_a_target_for_http_and_for_a_client(load):
-    port = command_server.free_port(command_server.Ports(), "127.0.0.1")
+    port = Ports().unreserved("127.0.0.1")
     with keeper_of(f"{PYTHON} web.py {port}", port) as keeper:
         keeper.stdout.readline()
         target = f"web={'http' if 'method' in load else 'tcp'}://127.0.0.1:{port}?pid={keeper.pid}"

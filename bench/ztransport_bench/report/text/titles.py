@@ -89,7 +89,7 @@ def subtitle(result: Result) -> str:
     if sweep.is_echo and summary.scenes:
         sentences.append("The server only echoes.")
     sentences += handshake_notes.counted(result)
-    if sweep.program:
+    if sweep.program and any(map(sweep.is_encrypted, sweep.variants)):
         sentences.append(conditions.tls_parameters(summary.manifest))
     return " ".join(sentences).strip()
 
