@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import re
 import signal
 import subprocess
 import sys
@@ -13,6 +15,7 @@ import trio
 
 import ztransport as zt
 from tests.support.commands import ztransport
+from tests.support.waiting import until
 from ztransport._cluster.views import Member
 from ztransport.certs import create_authority
 from ztransport.cli import members
@@ -100,7 +103,8 @@ async def test_members_prints_one_line_per_membership_change_if_stdout_is_not_a_
 
 
 @pytest.mark.slow
-async def test_the_members_command_leaves_at_sigterm() -> None:
+async def test_the_members_command_is_no_member_and_leaves_at_sigterm(caplog) -> None:
+    caplog.set_level(logging.INFO, "ztransport.members")
     # Nobody is declared dead because the machine is busy.
     patient = zt.ClusterSettings(failure_timeout_ms=600_000)
     opened = zt.open_node("127.0.0.1:0", cluster="tests", node_id="a", tls=None)
@@ -114,14 +118,17 @@ async def test_the_members_command_leaves_at_sigterm() -> None:
             output = b""
             while b"joined\ta\t" not in output:
                 output += await watching.stdout.receive_some()
+            await until(lambda: re.search("observer-.* joined", caplog.text))
+            assert [member.name for member in cluster.members] == ["a"]
             watching.terminate()
             assert await watching.wait() == -signal.SIGTERM
         finally:
             watching.kill()
             await watching.wait()
             await watching.stdout.aclose()
-        while (await anext(events)).kind != "left":
-            pass
+        await until(lambda: re.search("observer-.* left", caplog.text))
+        await cluster.leave()
+        assert [event async for event in events] == []
 
 
 @pytest.mark.slow

@@ -205,14 +205,17 @@ async def test_a_rotation_that_ended_before_the_join_resumes_and_reports_a_wrong
 
 
 @pytest.mark.slow
-async def test_a_rotation_passes_over_the_members_command_which_exits_and_says_why(tmp_path):
+async def test_a_rotation_passes_over_the_members_command_which_exits_and_says_why(
+    tmp_path, caplog
+):
+    caplog.set_level(logging.INFO, "ztransport.members")
     (tmp_path / "key").write_bytes(OLD)
     # The old key stays for seconds at this interval, so that a busy observer is still told.
     slow = replace(QUICK, gossip_interval_ms=500)
     async with member("a", settings=slow) as a, trio.open_nursery() as nursery:
 
         async def rotate():
-            await until(lambda: len(a.members) == 2)
+            await until(lambda: "observer-" in caplog.text)
             assert metric(a, "members", state="alive") == 1
             await a.rotate_key(NEW)
 

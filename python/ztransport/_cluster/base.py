@@ -79,9 +79,13 @@ class Roster:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members present in the order of their names, this one among them."""
+        """The members present in the order of their names, with this one but no other observer."""
         if self.snapshot is None:
-            self.snapshot = tuple(member for _, member in sorted(self._members.items()))
+            self.snapshot = tuple(
+                member
+                for name, member in sorted(self._members.items())
+                if name == self.own_name or not member._is_observer
+            )
         return self.snapshot
 
     def put(self, member: Member) -> None:
@@ -106,10 +110,22 @@ class Roster:
             self._note_presence(before.name, before.address, False)
         if before is None or has_moved or not member.is_present:
             self._note_presence(member.name, member.address, member.is_present)
-        for reader in self._readers:
-            reader._note(before, member)
+        self._notify_readers(before, member)
         for event in changes(before, member):
             self._report(event)
+
+    def _notify_readers(self, before: Member | None, member: Member) -> None:
+        """Report a change to the event iterators, for which an observer is no member."""
+        if before is not None and before._is_observer:
+            if not member.is_present:
+                return
+            before = None
+        if member._is_observer:
+            if before is None:
+                return
+            member = replace(before, state="left")
+        for reader in self._readers:
+            reader._note(before, member)
 
     def add_reader(self, reader: MemberEvents) -> None:
         """Register an event iterator by weak reference, and queue a join for every other member."""
@@ -252,7 +268,10 @@ class Cluster(ABC):
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members present, alive or suspected, by name; this one is among them."""
+        """The members present, alive or suspected, by name; this one is among them.
+
+        The command ``ztransport members`` is no member, neither here nor in `events`.
+        """
         return self._roster.members
 
     @property

@@ -57,7 +57,7 @@ def samples(node: Node) -> Iterator[tuple[str, tuple[str, ...], float]]:
             yield "member_expelled", (), 1
         return
     yield "member_expelled", (), 0
-    states = Counter[str](each.state for each in cluster.members if not each._is_observer)
+    states = Counter[str](each.state for each in cluster.members)
     for state in ("alive", "suspect"):
         yield "members", (state,), states[state]
     for kind in EVENTS:

@@ -299,11 +299,7 @@ class NativeCluster(base.Cluster):
         if (epoch := self._report.pending_epoch) is None or epoch == progress.epoch:
             return progress
         # The gossip thread has not installed the key yet, and still reports the last rotation.
-        others = [
-            member.name
-            for member in self.members
-            if member is not self.own and not member._is_observer
-        ]
+        others = [member.name for member in self.members if member is not self.own]
         return RotationProgress(epoch, True, len(others) + 1, 1, 0, tuple(others[:_LAGGARDS_MAX]))
 
     async def _opened(self) -> None:

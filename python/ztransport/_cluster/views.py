@@ -47,7 +47,7 @@ class Member:
 
     @property
     def _is_observer(self) -> bool:
-        """Whether it only watches the cluster, so that groups and key rotations pass over it."""
+        """Whether it only watches the cluster, so that no other member counts it."""
         return _OBSERVER_PROPERTY in self.properties
 
     @property

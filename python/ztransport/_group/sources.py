@@ -181,7 +181,7 @@ class Members:
     def _update(self, pool: Pool, where: Where) -> None:
         members, self.is_known = self._cluster.members, self._cluster._is_joined
         self._failed &= {each.name for each in members}
-        selected = [each for each in members if not each._is_observer and where(each)]
+        selected = [each for each in members if where(each)]
         if pool.is_grpc:
             # A gRPC server gives no name. An address that two members claim is the newer one's.
             owners = {each.address: each for each in sorted(members, key=attrgetter("generation"))}

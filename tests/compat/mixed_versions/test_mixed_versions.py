@@ -224,7 +224,8 @@ def test_a_cluster_of_old_and_new_members_rotates_its_key(tmp_path):
             observer = subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL)
             observers.append(processes.enter_context(observer))
             processes.callback(observer.kill)
-        assert cluster.reaches(names, observers=2)
+        assert cluster.reaches([name for name in names if name.startswith("old")], observers=2)
+        assert cluster.reaches([name for name in names if name.startswith("new")], observers=0)
         for name in [*names, mistyped]:
             cluster.tell("rotate", name, 2)
         assert cluster.reaches(names, epoch=2, is_running=False, members=6)
