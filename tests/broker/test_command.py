@@ -1,5 +1,6 @@
 """`ztransport broker` takes its store and its subscribers from options, variables and files."""
 
+import json
 import signal
 import subprocess
 from contextlib import closing
@@ -84,6 +85,25 @@ async def test_the_kubernetes_guides_broker_keeps_orders_for_both_services(autho
                 await publish(peer, "orders", name.encode())
                 async with subscribe(peer, "orders") as orders:
                     assert (await anext(orders)).payload == b"billing"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["options", "variable", "file"])
+async def test_only_a_live_topic_waits_for_no_first_subscriber(source, config, monkeypatch):
+    arguments = ["--live=prices.*", "--live=clock"]
+    if source == "variable":
+        monkeypatch.setenv("ZTRANSPORT_LIVE", "prices.*, clock")
+        arguments = []
+    elif source == "file":
+        arguments = config('live = ["prices.*", "clock"]')
+    async with (
+        running_server("broker", *PLAINTEXT, *arguments) as (_, announced),
+        roles.client(announced["address"]) as peer,
+    ):
+        for topic in "prices.tea", "clock", "orders":
+            await publish(peer, topic, b"1")
+        rows = json.loads(await peer.request("topics", b""))["partitions"]
+    assert [row["topic"] for row in rows if row["unread"]] == ["orders"]
 
 
 def test_a_declaration_that_is_overridden_is_no_security_warning(monkeypatch, caplog):

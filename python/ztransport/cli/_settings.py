@@ -44,7 +44,7 @@ _SECURITY_SWITCH: Final = re.compile(r"((enable|require|use)_)?(m?tls|ssl|securi
 
 _NOT_SECURITY: Final = re.compile(
     r"cluster|node_id|log_level|listen|advertise|metrics|workers|brokers?|partitions|end_with_stdin"
-    r"|subscribers?|retention|.*_(max|ms|count|bytes|timeout|grace|hold)"
+    r"|subscribers?|retention|live|.*_(max|ms|count|bytes|timeout|grace|hold)"
 )
 """Settings that do not affect security. Any other is logged when it is overridden."""
 
