@@ -1,7 +1,9 @@
-"""`ztransport topics` lists lags and releases messages, at a broker and through a gateway."""
+"""`ztransport topics` lists, inspects and changes topics, at a broker and through a gateway."""
 
+import base64
 import json
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 from functools import partial
 
 import pytest
@@ -12,7 +14,7 @@ from tests.support import roles
 from tests.support.commands import ztransport
 from tests.support.servers import PLAINTEXT
 from tests.support.waiting import until
-from ztransport.cli._topic_summary import Subscriber, Topic, table
+from ztransport.cli._topic_summary import Subscriber, Topic, summarise, table
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
 
@@ -33,6 +35,10 @@ def lags(topic):
     return {one["name"]: (one["state"], one["lag"]) for one in topic["subscribers"]}
 
 
+def nobody_reads(brokers):
+    return not any(one.subscribers_count for broker in brokers for one in broker.topics)
+
+
 @asynccontextmanager
 async def site(**limits):
     """Yield two brokers, their gateway's address, and a client. The mailer lacks four orders."""
@@ -44,7 +50,7 @@ async def site(**limits):
     ):
         async with roles.client(address, "mailer") as mailer, subscribe(mailer, "orders"):
             pass
-        await until(lambda: not any(one.subscribers_count for one in [*even.topics, *odd.topics]))
+        await until(lambda: nobody_reads([even, odd]))
         for number in range(4):
             await publish(peer, "orders", b"tea", partition=number)
         yield (even, odd), address, peer
@@ -69,10 +75,12 @@ async def test_lags_are_summed_over_partitions_and_brokers():
 
 
 def test_a_terminal_gets_aligned_columns():
-    mailer = Subscriber("mailer", "absent", False, 1_200, 3 << 19, 90)
+    mailer = Subscriber(
+        "mailer", "absent", False, 1_200, 3 << 19, 90, {"web1:7": [0, 1], "web2:8": []}
+    )
     assert table([Topic("orders", 1 << 30, 0, 0, 0, [mailer])], is_aligned=True).splitlines() == [
-        "TOPIC   SUBSCRIBER   LAG  STATE   LAG SIZE    IDLE  STORED",
-        "orders  mailer      1200  absent    1.5MiB  1.5min  1.0GiB",
+        "TOPIC   SUBSCRIBER   LAG  STATE   LAG SIZE    IDLE  STORED  READERS",
+        "orders  mailer      1200  absent    1.5MiB  1.5min  1.0GiB  web1:7=0,1 web2:8=idle",
     ]
 
 
@@ -91,13 +99,176 @@ async def test_forgetting_a_name_keeps_the_messages_of_others():
         ("order --forget=mailer", 1, "there is no topic 'order'"),
         ("--forget=mailer", 2, "need a topic"),
         ("--drop-unread", 2, "need a topic"),
+        ("--delete", 2, "need a topic"),
+        ("orders --purge", 1, "'billing' is connected to 'orders': stop it first"),
+        ("orders --delete", 1, "stop it first"),
+        ("orders --move=billing --at=latest", 1, "stop it first"),
+        ("orders --move=mailre --at=latest", 1, "has no subscriber 'mailre'"),
+        ("orders --move=mailer --at=@mailre", 1, "has no subscriber 'mailre'"),
+        ("orders --move=mailer --at=1:2", 1, "give one from 0 to 1"),
+        ("orders --move=mailer --at=4:0", 1, "partition 4 is not among"),
     ],
 )
 async def test_a_mistake_changes_nothing_and_names_its_cause(words, code, cause):
     async with site() as (_, address, peer), subscribe(peer, "orders"):
         done = await topics(address, *words.split())
         assert (done.returncode, cause in done.stderr) == (code, True), done.stderr
-        assert lags((await listed(address))["orders"]).keys() == {"billing", "mailer"}
+        found = lags((await listed(address))["orders"])
+        assert found == {"billing": ("connected", 4), "mailer": ("absent", 4)}
+
+
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        ("--move=mailer", "needs --at"),
+        ("--purge --at=1h", "only with --peek or --move"),
+        ("--peek=1 --delete", "not both"),
+        ("--peek=0", "at least 1"),
+        ("--peek=1 --at=2027-01-09T18:00", "with a zone"),
+        *((f"--peek=1 --at={text}", "PARTITION:OFFSET") for text in ("17", "1:05", "-1h", "@")),
+    ],
+)
+def test_an_unclear_command_is_refused_before_it_connects(words, cause):
+    done = ztransport("topics", "127.0.0.1:1", "orders", *PLAINTEXT, *words.split())
+    assert (done.returncode, cause in done.stderr) == (2, True), done.stderr
+
+
+async def peeked(address, *words):
+    done = await topics(address, "orders", "--json", *words)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+async def test_a_peek_shows_the_messages_at_each_kind_of_place_and_changes_nothing():
+    async def places(*words):
+        return [(one["partition"], one["offset"]) for one in await peeked(address, *words)]
+
+    async with site() as (_, address, peer):
+        between = datetime.now(UTC).isoformat()
+        await publish(peer, "orders", b"milk", partition=1)
+        first = [(0, 0), (1, 0), (2, 0), (3, 0)]
+        assert await places("--peek=1") == await places("--peek=1", "--at=@mailer") == first
+        assert await places("--peek=9", "--at=1 hour") == sorted([*first, (1, 1)])
+        assert await places("--peek=9", "--at=1:0") == [(1, 0), (1, 1)]
+        assert await places("--peek=9", f"--at={between}") == [(1, 1)]
+        assert await places("--peek=9", "--at=latest") == []
+        assert lags((await listed(address))["orders"]) == {"mailer": ("absent", 5)}
+
+
+async def test_a_payload_stays_one_line_of_text_and_is_exact_in_json():
+    payloads = ["tée".encode(), b"", b"\x1b[2J\n\t\xff\\xff" + "\u202e\x9b".encode()]
+    async with roles.served(drain_timeout=0) as (broker, peer):
+        await roles.publish(peer, b"orders", payloads)
+        lines = (await topics(broker.node.address, "orders", "--peek=3")).stdout.splitlines()
+        found = await peeked(broker.node.address, "--peek=3")
+    assert [line.split("\t")[1::2] for line in lines] == [
+        ["0:0", "tée"],
+        ["0:1", ""],
+        ["0:2", r"\x1b[2J\n\t\xff\\xff\u202e\x9b"],
+    ]
+    assert [one["payload"] for one in found] == ["tée", "", None]
+    assert [base64.b64decode(one["base64"]) for one in found] == payloads
+
+
+async def test_a_name_moves_forwards_and_back_and_no_other_moves():
+    async with site(retention=60) as (brokers, address, peer):
+        async with subscribe(peer, "orders"):
+            pass
+        await until(lambda: nobody_reads(brokers))
+        for place, lag, text in [
+            ("1:1", 3, "1 partition: it skips 1 message, and gets 0 again"),
+            ("latest", 0, "4 partitions: it skips 3 messages, and gets 0 again"),
+            ("@billing", 4, "it skips 0 messages, and gets 4 again"),
+        ]:
+            done = await topics(address, "orders", "--move=mailer", f"--at={place}", "--json")
+            assert (done.returncode, text in done.stderr) == (0, True), done.stderr
+            (found,) = json.loads(done.stdout)
+            assert lags(found) == {"billing": ("absent", 4), "mailer": ("absent", lag)}
+
+
+async def test_a_purge_keeps_the_names_and_a_deletion_leaves_nothing():
+    async with site(retention=60) as (_, address, peer):
+        await publish(peer, "other", b"soup")
+        assert lags((await listed(address, "orders", "--purge"))["orders"]) == {
+            "mailer": ("absent", 0)
+        }
+        await publish(peer, "orders", b"milk", partition=3)
+        assert [one["payload"] for one in await peeked(address, "--peek=9")] == ["milk"]
+        done = await topics(address, "orders", "--delete")
+        assert (done.returncode, done.stderr) == (0, "deleted 1 message\n")
+        assert list(await listed(address)) == ["other"]
+
+
+async def test_a_deletion_refuses_a_name_that_would_match_others_when_it_is_repeated():
+    async with roles.served(drain_timeout=0) as (broker, peer):
+        address = broker.node.address
+        for name in "r*y", "ray":
+            await publish(peer, name, b"")
+        assert "write 'r[*]y'" in (await topics(address, "r*y", "--delete")).stderr
+        assert [(await topics(address, "r[*]y", "--delete")).returncode for _ in "12"] == [0, 1]
+        assert list(await listed(address)) == ["ray"]
+
+
+@pytest.mark.parametrize("verb", ["--purge", "--delete", "--move=mailer --at=latest"])
+async def test_without_the_right_to_a_name_nothing_changes(verb):
+    async with (
+        roles.broker(drain_timeout=0) as broker,
+        roles.gateway(broker.node.address, gateways=["admin"]) as gateway,
+    ):
+        address = gateway.node.address
+        for name in "billing", "mailer":
+            async with roles.client(address, name) as peer, subscribe(peer, "orders"):
+                await publish(peer, "orders", b"tea")
+        await until(lambda: nobody_reads([broker]))
+        done = await topics(address, "orders", *verb.split(), "--node-id=billing")
+        assert (done.returncode, "NotAuthorized" in done.stderr) == (1, True)
+        assert await roles.lags(broker) == {"billing": 2, "mailer": 2}
+        await listed(address, "orders", *verb.split(), "--node-id=admin")
+        assert not (await roles.lags(broker)).get("mailer")
+
+
+@pytest.mark.parametrize("verb", ["--purge", "--delete", "--move=mailer --at=latest"])
+async def test_a_change_names_the_partitions_that_it_has_missed_and_can_be_repeated(verb):
+    async with site() as ((even, odd), address, _):
+        await odd.node.aclose()
+        done = await topics(address, "orders", *verb.split())
+        assert done.returncode == 1
+        assert f"lacks 2 of 4 partitions (1, 3): the broker at {odd.node.address}" in done.stderr
+        assert not (await roles.lags(even)).get("mailer")
+        async with (
+            roles.broker(Topics(None, partitions=4), drain_timeout=0) as back,
+            roles.gateway(even.node.address, back.node.address, partitions=4) as gateway,
+            roles.client(gateway.node.address, "mailer") as peer,
+        ):
+            async with subscribe(peer, "orders", partition=1):
+                await publish(peer, "orders", b"tea", partition=1)
+            await until(lambda: nobody_reads([back]))
+            await listed(gateway.node.address, "orders", *verb.split())
+            assert not (await roles.lags(back)).get("mailer")
+
+
+async def test_a_partition_that_has_moved_to_another_broker_is_not_mistaken_for_the_new_one():
+    async with (
+        roles.served(Topics(None, partitions=2), drain_timeout=0) as (first, old_peer),
+        roles.served(Topics(None, partitions=2), drain_timeout=0) as (second, new_peer),
+        roles.gateway(first.node.address, second.node.address, partitions=2) as gateway,
+    ):
+        await publish(old_peer, "orders", b"old", partition=1)
+        await publish(new_peer, "orders", b"new", partition=1)
+        found = await peeked(gateway.node.address, "--peek=9", "--at=1:0")
+        assert [one["payload"] for one in found] == ["new"]
+        done = await topics(gateway.node.address, "orders", "--delete")
+        assert (done.returncode, "that broker's own address" in done.stderr) == (1, True)
+        assert await listed(first.node.address, "orders", "--delete") == {}
+        assert await listed(gateway.node.address) == {}
+
+
+def test_a_replica_without_a_partition_is_listed():
+    entry = {"name": "billing", "state": "connected", "declared": False, "idle_seconds": 0}
+    entry |= {"lag": 0, "lag_bytes": 0, "reader": "a:1", "replicas": ["a:1", "b:2"]}
+    row = {"topic": "orders", "partition": 0, "is_routed": True, "subscribers": [entry]}
+    (topic,) = summarise([row | dict.fromkeys(["bytes", "unread", "views", "idle_seconds"], 0)])
+    assert topic.subscribers[0].readers == {"a:1": [0], "b:2": []}
 
 
 @pytest.mark.parametrize(

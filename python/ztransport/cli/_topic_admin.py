@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from fnmatch import fnmatchcase
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import trio
 
@@ -16,67 +17,133 @@ from ztransport._broker import wire
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 
 Row: TypeAlias = dict[str, Any]
-"""A partition or a subscriber, as a broker's listing describes it."""
+"""A partition or a subscriber, as a broker's listing describes it.
+
+A partition also has ``is_routed``. It is false for one that a broker has left from before the list
+of brokers changed, since the gateway now sends the calls for that number to another broker.
+"""
+
+Metadata: TypeAlias = dict[str, bytes]
 
 Item = TypeVar("Item")
 
 _CALLS_MAX: Final = 32
 """The maximum number of calls in flight."""
 
+_SILENCE_SECONDS: Final = 30.0
+"""How long a verb may go without an answer. Its whole time has no limit."""
+
+_NUMBERS_MAX: Final = 8
+"""The most partitions that an error names."""
+
+
+class Peeked(NamedTuple):
+    """A stored message."""
+
+    topic: str
+    partition: int
+    offset: int
+    time: float
+    payload: bytes
+
+
+class Dropped(NamedTuple):
+    """The numbers of messages that a partition has deleted and kept."""
+
+    deleted: int
+    kept: int
+
 
 class Admin:
-    """The brokers behind one address, and the partitions of the selected topics."""
+    """The brokers behind one address, and the partitions of the selected topics.
+
+    A partition that fails gets no further calls, while the others go on. `problems` names them.
+    """
 
     def __init__(self, node_id: str, peer: zt.Peer) -> None:
+        self.node_id = node_id
         self.partitions: list[Row] = []
-        self._node_id, self._peer = node_id, peer
-        self._routes: dict[bytes, int] = {}
-        """For each broker's epoch, a partition's number that leads to that broker."""
+        self.failures: dict[int, str] = {}
+        """The cause of each partition's failure, by its number."""
+        self._peer = peer
+        self._count = 0
+        self._routes: dict[bytes, list[int]] = defaultdict(list)
+        """For each broker's epoch, the numbers of the partitions that lead to that broker."""
+        self._unrouted: set[int] = set()
 
-    async def find_brokers(self) -> list[str]:
-        """Find a route to each broker. If only some answer, return a text that says so."""
+    def problems(self) -> list[str]:
+        """Say which partitions were not reached, and why."""
+        by_cause = defaultdict(list)
+        for number, cause in self.failures.items():
+            by_cause[cause].append(number)
+        found = [
+            f"the result lacks {len(numbers)} of {self._count} partitions ({_listed(numbers)}):"
+            f" {cause}"
+            for cause, numbers in by_cause.items()
+        ]
+        if self._unrouted:
+            found.append(
+                f"a broker still has partitions ({_listed(self._unrouted)}) that this address now"
+                " routes elsewhere: also run the command at that broker's own address"
+            )
+        return found
+
+    async def find_brokers(self) -> None:
+        """Find the broker of each partition. Raises an error only if none answers."""
         errors: dict[int, zt.Error] = {}
 
         async def probe(number: int) -> None:
             try:
                 epoch = await self._peer.request("epoch", b"", metadata=_route(number))
-                self._routes[epoch] = number
+                self._routes[epoch].append(number)
             except zt.Error as error:
                 errors[number] = error
 
         header = await self._subscribe_and_finish(b"", wire.PARTITIONS_QUERY)
-        (count,) = wire.PARTITIONS.unpack(header)
-        await _for_each(range(count), probe)
-        if not errors:
-            return []
-        first = min(errors)
+        (self._count,) = wire.PARTITIONS.unpack(header)
+        await _for_each(range(self._count), probe)
         if not self._routes:
-            raise errors[first]
-        return [f"the list lacks {len(errors)} of {count} partitions: {errors[first]}"]
+            raise errors[min(errors)]
+        self.failures = {number: str(error) for number, error in errors.items()}
 
     async def select(self, topic: str) -> None:
         """Select the topic with this name, or else those that match it as a pattern, or all."""
         self.partitions = await self._list(os.fsencode(topic))
         if topic and not self.partitions:
-            every = await self._list(b"")
-            self.partitions = [row for row in every if fnmatchcase(row["topic"], topic)]
+            self.partitions = await self.matching(topic)
 
-    async def _refresh(self) -> None:
+    async def matching(self, pattern: str) -> list[Row]:
+        """Return the partitions of the topics that match a pattern."""
+        return [row for row in await self._list(b"") if fnmatchcase(row["topic"], pattern)]
+
+    async def refresh(self) -> None:
+        """List the selected topics again."""
         topics = {row["topic"] for row in self.partitions}
         rows = await self._list(min(topics).encode() if len(topics) == 1 else b"")
         self.partitions = [row for row in rows if row["topic"] in topics]
 
     async def _list(self, topic: bytes) -> list[Row]:
         rows: list[Row] = []
-        for number in self._routes.values():
-            metadata = _route(number)
-            while True:
-                page = json.loads(await self._peer.request(wire.LISTING, topic, metadata=metadata))
-                rows += [{**row, "epoch": page["epoch"]} for row in page["partitions"]]
-                if page["next"] is None:
-                    break
-                metadata[wire.AFTER_KEY] = page["next"].encode()
+        for epoch, numbers in list(self._routes.items()):
+            try:
+                rows += await self._list_broker(topic, numbers)
+            except zt.Error as error:
+                if len(self._routes) == 1:
+                    raise
+                del self._routes[epoch]
+                self.failures = dict.fromkeys(numbers, _cause(error)) | self.failures
         return rows
+
+    async def _list_broker(self, topic: bytes, numbers: list[int]) -> list[Row]:
+        rows: list[Row] = []
+        routed = set(numbers)
+        metadata = _route(numbers[0])
+        while True:
+            page = json.loads(await self._peer.request(wire.LISTING, topic, metadata=metadata))
+            rows += [{**row, "is_routed": row["partition"] in routed} for row in page["partitions"]]
+            if page["next"] is None:
+                return rows
+            metadata[wire.AFTER_KEY] = page["next"].encode()
 
     def entries_of(self, name: str) -> list[tuple[Row, Row]]:
         """Return each selected partition that has this subscriber, with the subscriber's entry."""
@@ -87,39 +154,74 @@ class Admin:
             if entry["name"] == name
         ]
 
-    async def forget(self, name: str) -> int:
-        """Unsubscribe a name wherever it is not connected. Return the number of partitions."""
-        absent = [row for row, entry in self.entries_of(name) if entry["state"] != "connected"]
-        await _for_each(absent, lambda row: self._unsubscribe(row, name, {}))
-        await self._refresh()
-        return len(absent)
+    async def in_each(
+        self, rows: Iterable[Row], call: Callable[[Row], Awaitable[Item]]
+    ) -> list[tuple[Row, Item]]:
+        """Make a call for each partition, and return those that succeed with their results.
 
-    async def drop_unread(self) -> int:
-        """Acknowledge the messages that wait for a first subscriber, and return their number."""
+        Raises `NotAuthorized`, because all other partitions would refuse the name too.
+        """
+        results: list[tuple[Row, Item]] = []
 
-        async def skip_to_end(row: Row) -> None:
-            position = wire.POSITION.pack(row["end"], bytes.fromhex(row["epoch"]))
-            # The node id alone may be a real subscriber's name, whose offset must not move.
-            name = f"{self._node_id}{wire.SEPARATOR}drop-unread"
-            await self._unsubscribe(row, name, {wire.POSITION_KEY: position})
+        async def attempt(row: Row) -> None:
+            number = row["partition"]
+            if not row["is_routed"]:
+                self._unrouted.add(number)
+            elif number not in self.failures:
+                try:
+                    results.append((row, await call(row)))
+                except zt.NotAuthorized:
+                    raise
+                except zt.Error as error:
+                    self.failures[number] = _cause(error)
 
-        unread = [row for row in self.partitions if row["unread"] and not is_awaited(row)]
-        await _for_each(unread, skip_to_end)
-        await self._refresh()
-        return sum(row["unread"] for row in unread)
+        await _for_each(rows, attempt)
+        return results
 
-    async def _unsubscribe(self, row: Row, name: str, more: dict[str, bytes]) -> None:
+    async def peek(self, row: Row, place: Metadata, count: int) -> list[Peeked]:
+        """Return up to ``count`` messages of a partition."""
+        answers = await self._verb(row, wire.Verb.PEEK, {**place, "count": b"%d" % count})
+        found = []
+        for header, payload in zip(answers[::2], answers[1::2], strict=True):
+            offset, time = wire.PEEKED.unpack(header)
+            found.append(Peeked(row["topic"], row["partition"], offset, time, payload))
+        return found
+
+    async def move(self, row: Row, name: str, place: Metadata) -> int:
+        """Set a name's offset in a partition, and return it."""
+        metadata = {**place, wire.SUBSCRIBER_KEY: name.encode()}
+        (answer,) = await self._verb(row, wire.Verb.MOVE, metadata)
+        return int(json.loads(answer)["offset"])
+
+    async def drop(self, row: Row) -> Dropped:
+        """Delete the messages of a partition that no name needs."""
+        last = json.loads((await self._verb(row, wire.Verb.DROP, {}))[-1])
+        return Dropped(last["deleted"], last["kept"])
+
+    async def forget(self, row: Row, name: str) -> None:
         """Subscribe and unsubscribe, so that each server applies its rules for names."""
         metadata = {
             **_route(row["partition"]),
             wire.SUBSCRIBER_KEY: name.encode(),
             wire.READER_KEY: wire.ReaderId(os.urandom(8).hex().encode(), 1).encode(),
             wire.AGE_KEY: b"",  # Without it, a name that has lost messages would be refused.
-            **more,
         }
         await self._subscribe_and_finish(row["topic"].encode(), metadata)
 
-    async def _subscribe_and_finish(self, topic: bytes, metadata: dict[str, bytes]) -> bytes:
+    async def _verb(self, row: Row, verb: wire.Verb, arguments: Metadata) -> list[bytes]:
+        """Apply a verb to a partition, and return the broker's answers."""
+        topic = row["topic"].encode()
+        metadata = {**_route(row["partition"]), wire.VERB_KEY: verb.encode(), **arguments}
+        with trio.move_on_after(_SILENCE_SECONDS) as silence:
+            async with self._peer.open_stream(wire.LISTING, topic, metadata=metadata) as stream:
+                answers: list[bytes] = []
+                async for batch in stream.batches():
+                    answers += map(bytes, batch)
+                    silence.relative_deadline = _SILENCE_SECONDS
+                return answers
+        raise zt.DeadlineExceeded(f"no answer within {_SILENCE_SECONDS:g} s")
+
+    async def _subscribe_and_finish(self, topic: bytes, metadata: Metadata) -> bytes:
         """Return a subscription's first message, and end it without acknowledging any other."""
         with trio.move_on_after(REQUEST_TIMEOUT_SECONDS):
             async with self._peer.open_stream("subscribe", topic, metadata=metadata) as stream:
@@ -136,7 +238,19 @@ def is_awaited(partition: Row) -> bool:
     return any(entry["state"] != "given_up" for entry in partition["subscribers"])
 
 
-def _route(partition: int) -> dict[str, bytes]:
+def _cause(error: zt.Error) -> str:
+    if isinstance(error, zt.NoHandler):
+        return "the broker is too old for this command: upgrade it"
+    return str(error)
+
+
+def _listed(numbers: Iterable[int]) -> str:
+    ordered = sorted(numbers)
+    shown = ", ".join(map(str, ordered[:_NUMBERS_MAX]))
+    return f"{shown}, …" if len(ordered) > _NUMBERS_MAX else shown
+
+
+def _route(partition: int) -> Metadata:
     return {"partition": b"%d" % partition}
 
 
