@@ -203,7 +203,9 @@ def test_no_record_or_repr_has_a_command():
     assert _recorded_command(words) == "ztransport --command ... --command=... --before=..."
 
 
-@pytest.mark.parametrize("given", [{}, CLIENT, {"command": COMMANDS[0], "before": "old {port}"}])
+@pytest.mark.parametrize(
+    "given", [{}, {"method": "/a.html"}, CLIENT, {"command": COMMANDS[0], "before": "old {port}"}]
+)
 def test_a_skipped_marker_has_the_tests_of_a_measured_one(given):
     reduced = pytest_plugin._without_files(HTTP | given)
     assert variants_of(profile_of(Settings().changed(reduced))) == variants_of(plan(**given))
