@@ -89,6 +89,18 @@ async def client(server):
 
     return call
 
+async def pooled(server):
+    idle = []
+
+    async def call(number):
+        idle[:] = [link for link in idle if not link[0].at_eof()]
+        link = idle.pop() if idle else await asyncio.open_connection(server.host, server.port)
+        link[1].write(b"GET / HTTP/1.1\\r\\n\\r\\n")
+        await link[0].readuntil(b"\\r\\n\\r\\n")
+        idle.append(link)
+
+    return call
+
 async def elsewhere(server):
     return lambda number: asyncio.sleep(0)
 
@@ -343,6 +355,21 @@ def test_a_clients_library_negotiates_the_runs_suite_and_outlasts_closed_connect
         said = session.measure(replace(spec, calls_max=1)).measured.said
         assert (said["completed"], said["errors"]) == (1, {})
         assert session.hosts.broker.generator is not generator
+
+
+def test_a_client_refills_its_pool_before_a_window_if_the_server_has_emptied_it():
+    work = replace(work_of(f"IDLE_S=1 {WEB}", client="load:pooled"), window=3)
+    with begun("plain", work) as (session, spec):
+        session.measure(spec)
+        server = psutil.Process(session.stack(spec.variant).pids["broker"][-1])
+        block_until(lambda: server.num_threads() == 1)
+        agent = session.hosts.broker
+        agent.prepare(replace(spec, rate=20))
+        agent.wait_ready()
+        assert server.num_threads() == 1 + 3
+        agent.go()
+        agent.wait_end()
+        agent.result()
 
 
 def test_a_servers_log_is_kept_only_after_a_failure_and_a_crash_is_restarted():
