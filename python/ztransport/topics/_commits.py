@@ -39,7 +39,8 @@ class Commit:
 
     async def wait(self) -> zt.Error | None:
         """Wait until the transaction has ended, and return its error, if any."""
-        await self._done.wait()
+        if not self._done.is_set():
+            await self._done.wait()
         return self.error
 
     def finish(self, error: zt.Error | None = None) -> None:
