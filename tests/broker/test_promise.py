@@ -193,6 +193,7 @@ async def test_the_gauges_count_only_what_is_unacknowledged(served):
         ]
         assert lags == [3, 0]
         assert (metric(broker, "queued_messages"), metric(broker, "absent_subscribers")) == (3, 2)
+        assert metric(broker, "unacknowledged_messages") == 3
         await read(broker, "mailer", 3)
         assert (metric(broker, "queued_messages"), metric(broker, "queued_bytes")) == (0, 0)
         assert metric(broker, "stored_bytes") >= 5

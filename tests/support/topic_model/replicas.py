@@ -141,11 +141,11 @@ class Scenario:
             self._read(process)
 
     def _read(self, process):
-        if process.reads and process.seating.role is Role.READS:
-            if process.next < self.log.messages.end:
-                assert process.next not in self.processed, "a message is processed twice"
-                assert process.next >= self.log.messages.begin
-                process.next += 1
+        may_read = process.reads and process.seating.role is Role.READS
+        if may_read and process.next < self.log.messages.end:
+            assert process.next not in self.processed, "a message is processed twice"
+            assert process.next >= self.log.messages.begin
+            process.next += 1
 
     def acknowledge(self):
         for process in self.processes:

@@ -164,7 +164,9 @@ class Scenario:
         position = None
         if self.all_positions and self.chance.random() < 0.3:
             own = [one for one in self.all_positions if (one.topic, one.number) == place]
-            position = self.chance.choice(self.chance.choice([own, own, None]) or self.all_positions)
+            position = self.chance.choice(
+                self.chance.choice([own, own, None]) or self.all_positions
+            )
         try:
             request = self._request(log, name, position, is_whole)._replace(start=start)
         except zt.Rejected:
