@@ -89,6 +89,7 @@ def test_the_shells_own_braces_are_left_alone():
         ("/opt/bin/python3.13 -u -m uvicorn web:app --port {port}", "uvicorn"),
         ("TOKEN='a b' PORT={port} exec node --inspect=0 src/app.js", "app.js"),
         ("cd old && uv run --project x python echo.py {port} 2>&1 | tee log", "echo.py"),
+        ("initdb {dir} && runuser -u db -- postgres -p {port}", "postgres"),
         ("java -Xmx1g -jar shop.jar {port} --password 'a;b'", "shop.jar"),
         ("echo {port} > {dir}/conf\nmosquitto -c {dir}/conf &", "mosquitto"),
         ("python -c 'serve(\"hunter2\")' {port}", "your server"),
