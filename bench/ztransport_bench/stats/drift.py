@@ -54,24 +54,33 @@ def _drifting(windows: Sequence[Window]) -> Iterator[str]:
         costs[name] = metrics.by_round(own, metrics.SERVER_CPU)
     baseline = costs.get(PLAIN) or next(iter(costs.values()), {})
     for name, own_costs in costs.items():
-        change = intervals.level(_late_over_early(own_costs, baseline))
-        if name in CONTROLS or change is None or change.generations < 2:
-            continue
-        if change.low > DRIFT_FACTOR or change.high < 1 / DRIFT_FACTOR:
+        if name not in CONTROLS and _is_drift(_late_over_early(own_costs, baseline), len(costs)):
             yield name
 
 
 def _late_over_early(costs: Values, baseline: Values) -> dict[Round, float]:
-    """For each start, divide the ratio to the baseline in its later rounds by that before."""
+    """Divide the ratio to the baseline in each late round by that in an early one of its start."""
     by_generation = defaultdict[int, list[Round]](list)
     for key in sorted(costs.keys() & baseline.keys()):
         by_generation[key.generation].append(key)
-
-    def ratio(rounds: Sequence[Round]) -> float:
-        return sum(costs[key] for key in rounds) / sum(baseline[key] for key in rounds)
-
     changes = {}
     for rounds in by_generation.values():
-        if half := len(rounds) // 2:
-            changes[rounds[0]] = ratio(rounds[-half:]) / ratio(rounds[:half])
+        half = len(rounds) // 2
+        for early, late in zip(rounds[:half], rounds[-half:], strict=False):
+            changes[late] = costs[late] / baseline[late] / (costs[early] / baseline[early])
     return changes
+
+
+def _is_drift(changes: Values, among: int) -> bool:
+    """Whether the changes show a drift in one `among` several variants.
+
+    A few starts can agree by luck, so the drift must stand out among the single rounds too.
+    """
+    by_start = intervals.level(changes)
+    separate = {Round(number, number): change for number, change in enumerate(changes.values())}
+    by_round = intervals.level(separate)
+    if by_start is None or by_round is None or by_round.generations < intervals.BLOCKS_MIN:
+        return False
+    margin = (by_round.high / by_round.median) ** intervals.widening(by_round, among)
+    change = max(by_round.median, 1 / by_round.median)
+    return by_start.excludes_one and change > DRIFT_FACTOR * margin
