@@ -13,7 +13,8 @@ import math
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from itertools import accumulate
 
 from ztransport_bench.plan.variants import Variant
@@ -24,6 +25,7 @@ from ztransport_bench.stats import metrics
 from ztransport_bench.testbed.load_generator import Asked
 
 PROBE_S = 0.1
+HTTP_IN_FLIGHT = 8
 PROBES_MIN = 6
 REQUESTS_MIN = 10_000
 """A compiler waits until code is hot, so the CPU time may be level at first. It is judged after so
@@ -33,6 +35,11 @@ LEVEL_S = 5.0
 LEVEL_S_MIN = 1.5
 """The time for a server that shows no cold start. `--duration` shortens it, down to the minimum.
 A warm-up always has that minimum too, since a late verdict is better than none.
+"""
+BUSY_SHARE_MIN = 0.5
+PATIENCE_FACTOR = 3
+"""A server that used less than this share of that time as CPU time gets up to this factor more. On
+a busy machine, it would not reach the requests at which its cost falls.
 """
 SETTLED_SHARE = 0.9
 """The CPU time has settled if the last third of the requests needs this share of the middle
@@ -90,12 +97,20 @@ def generations(profile: Profile, warming_s: float) -> int:
     return affordable if affordable < planned else 0
 
 
-def probe(profile: Profile, workload: str, variant: Variant) -> Asked:
-    """Specify a probe. It needs no calibration, since that must have warm servers too."""
+def flood_of(
+    profile: Profile, workload: str, variant: Variant, measure: Callable[[Asked], Sequence[Window]]
+) -> Flood:
+    """Return the flood of a variant. It needs no calibration, which must have warm servers too."""
     work = profile.work(workload)
     if not work.window_is_fixed:
         work = work.with_in_flight(calibration.start_of_search(work))
-    return Asked(variant, work, None, PROBE_S, profile.warm_up_s, keeps_connections=True)
+    spec = Asked(variant, work, None, PROBE_S, profile.warm_up_s, keeps_connections=True)
+    if calibration.has_pool(work) and not work.window_is_fixed:
+        # A few requests in flight keep a server busy, but those of a slow page would time out.
+        trial = measure(replace(spec, warm_up_s=0.0, calls_max=2))
+        if all(window.count == 2 for window in trial):
+            spec = replace(spec, work=work.with_in_flight(HTTP_IN_FLIGHT))
+    return partial(measure, spec)
 
 
 def find(flood: Flood, level_s: float, seconds_max: float) -> Settling:
@@ -115,12 +130,18 @@ def find(flood: Flood, level_s: float, seconds_max: float) -> Settling:
             continue
         curves = [_Curve(side) for side in zip(*probes, strict=True)]
         unsure = [curve for curve in curves if not (curve.is_hot() and curve.has_settled())]
-        is_cold = any(curve.starts_cold() for curve in unsure)
-        if not unsure or spent_s >= (seconds_max if is_cold else level_s):
+        if all(spent_s >= _patience_s(curve, level_s, seconds_max) for curve in unsure):
             return _needed(curves)
     needed = _needed(curves)
     # A server that fails under a flood must not get one before its rate, unless it is known cold.
     return needed if needed.requests else Settling(is_settled=False)
+
+
+def _patience_s(curve: _Curve, level_s: float, seconds_max: float) -> float:
+    """Return how long to flood a process that is not yet known to be warm."""
+    if curve.cpu_s < BUSY_SHARE_MIN * level_s:
+        level_s *= PATIENCE_FACTOR
+    return max(level_s, seconds_max) if curve.starts_cold() else level_s
 
 
 def _needed(curves: Sequence[_Curve]) -> Settling:
@@ -176,6 +197,7 @@ class _Curve:
         self._served = [0, *accumulate(probe.count for probe in probes)]
         self._used_us = _accumulated_us(probes, "broker")
         self._load_us = _accumulated_us(probes, "generator")
+        self.cpu_s = self._used_us[-1] / 1e6
         self._requests = self._served[-1]
         self._middle = min(self._position(self._requests / 3), self._end - 2)
         self._last = max(self._middle + 1, self._position(2 * self._requests / 3) - 1)
@@ -201,7 +223,7 @@ class _Curve:
 
     def has_settled(self) -> bool:
         """Whether the cost has stopped falling, and is unlikely to fall again."""
-        is_early = self._requests < COMPILED_REQUESTS and self._used_us[-1] < 1e6 * COMPILED_CPU_S
+        is_early = self._requests < COMPILED_REQUESTS and self.cpu_s < COMPILED_CPU_S
         if is_early and self._may_compile():
             return False
         return self._latest_cost >= SETTLED_SHARE * self._cost(self._middle, self._last)

@@ -109,6 +109,16 @@ def test_both_sides_get_the_warm_up_of_the_colder_one():
     assert find(lambda: [*level.flood(), *cold.flood()]).requests > COMPILED_AT
 
 
+def test_a_server_on_a_busy_machine_gets_more_time_to_show_its_cold_start():
+    process = Process(lambda served: 500 if served < COMPILED_AT else 100)
+
+    def flood():
+        CLOCK.now += 4 * PROBE_S
+        return process.flood()
+
+    assert find(flood).requests >= COMPILED_AT
+
+
 def test_a_machine_that_gets_faster_is_no_cold_start():
     def flood():
         factor = 2 if CLOCK.now < 3 else 1
