@@ -203,6 +203,7 @@ async def test_only_the_partitions_of_the_silent_broker_have_a_gap(monkeypatch):
     async with roles.served(topics := Topics(None, partitions=2)) as (broker, peer):
         broker.node.handle_stream("subscribe", accept_late)
         read_by_another(topics, b"earlier")
+        read_by_another(topics, b"earlier", 1)  # A partition that is created later knows the name.
         async with subscribe(peer, "jobs", partition="all", on_gap=gaps.append) as jobs:
             read_by_another(topics, b"first", 1).append([b"last"])
             assert gaps == []

@@ -6,6 +6,7 @@ import ztransport as zt
 from tests.support import broker_parts, roles
 from tests.support.addresses import own_loopback
 from tests.support.broker_parts import backlog
+from tests.support.positions import without_stamps
 from tests.support.waiting import until
 from ztransport.broker import OFFSET, open_broker
 from ztransport.pubsub import publish, subscribe
@@ -48,7 +49,7 @@ async def test_a_position_has_the_next_offset_and_the_epoch_even_of_idle_partiti
     async with roles.served(topics := Topics(None, partitions=3)) as (_, peer):
         read_by_another(queue(topics, 2), b"", b"")
         parts = (OFFSET.pack(offset) + topics.epoch for offset in (1, 0, 2))
-        assert await first_position(peer) == b"*" + b"".join(parts)
+        assert without_stamps(await first_position(peer)) == b"*" + b"".join(parts)
 
 
 @both_kinds
@@ -69,6 +70,28 @@ async def test_a_position_resumes_under_any_name_and_counts_what_was_dropped(par
         ):
             assert (await anext(jobs))[:2] == (b"next", 1 + dropped)
     assert gaps == ([dropped] if dropped else [])
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+@pytest.mark.parametrize(("topic", "partition"), [("others", 0), ("jobs", 1)])
+async def test_a_position_of_another_topic_or_partition_is_refused(topic, partition, is_batch):
+    async with roles.served(Topics(None, partitions=2)) as (_, peer):
+        await roles.publish(peer, topic.encode(), [b"unread"] * 5, partition=b"%d" % partition)
+        await roles.publish(peer, b"jobs", [b"read"] * 3)
+        async with subscribe(peer, "jobs", partition=0, hold=True) as jobs:
+            last = (await anext(jobs.batches()))[-1] if is_batch else await anext(jobs)
+        with pytest.raises(zt.Rejected, match="position"):
+            async with subscribe(peer, topic, partition=partition, position=last.position):
+                pass
+
+
+@both_kinds
+async def test_a_position_of_an_older_release_resumes(partition):
+    async with roles.served(Topics(None, partitions=2)) as (_, peer):
+        position = without_stamps(await first_position(peer, partition))
+        await publish(peer, "jobs", b"next")
+        async with subscribe(peer, "jobs", partition=partition, position=position) as jobs:
+            assert (await anext(jobs))[:2] == (b"next", 1)
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
@@ -125,7 +148,7 @@ async def test_a_whole_topic_outlasts_a_restart_and_reads_added_partitions(
                 read_by_another(queue(topics, number), b"%d" % number)
             got = await roles.take(jobs, after)
     assert (sorted(int(one.payload) for one in got), gaps) == ([*range(after)], [None] * after)
-    assert got[-1].position == b"*" + (OFFSET.pack(1) + topics.epoch) * after
+    assert without_stamps(got[-1].position) == b"*" + (OFFSET.pack(1) + topics.epoch) * after
     assert caplog.text.count("its broker has restarted") == 1
 
 
@@ -163,7 +186,8 @@ async def test_a_position_keeps_the_partitions_of_an_unreachable_broker():
     ):
         complete = await next_position(peer, await next_position(degraded, None))
         kept = await next_position(degraded, complete)
-        assert kept[17:] == complete[17:] == OFFSET.pack(0) + topics.epoch
+        assert kept[17:] == complete[17:]
+        assert without_stamps(kept[17:]) == OFFSET.pack(0) + topics.epoch
 
 
 @both_kinds

@@ -13,6 +13,7 @@ import trio
 
 from tests.support import roles
 from tests.support.links import linked
+from tests.support.positions import without_stamps
 from tests.support.waiting import until
 from ztransport.broker import OFFSET
 from ztransport.pubsub import Delivery, publish, subscribe
@@ -87,7 +88,8 @@ async def test_each_delivery_keeps_its_own_position_however_many_partitions_ther
     offsets = [0] * count
     for delivery in held:
         offsets[int(delivery.payload)] += 1
-        assert delivery.position == b"*" + b"".join(OFFSET.pack(n) + topics.epoch for n in offsets)
+        parts = b"".join(OFFSET.pack(offset) + topics.epoch for offset in offsets)
+        assert without_stamps(delivery.position) == b"*" + parts
         assert isinstance(delivery, LazyDelivery) == (extra > 0)
         assert delivery.partition == int(delivery.payload)
 

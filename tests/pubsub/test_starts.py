@@ -2,6 +2,7 @@
 
 import json
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 import trio
@@ -92,10 +93,54 @@ async def test_a_known_name_skips_nothing_although_it_asks_for_the_latest(is_dir
         assert sorted(await read_up_to_new(peer, start="latest")) == [b"meanwhile", b"new", b"new"]
 
 
-async def test_an_unknown_start_is_refused():
+@both_routes
+@pytest.mark.parametrize("is_blocking", [False, True])
+@pytest.mark.parametrize("durable", [False, True])
+@pytest.mark.parametrize(
+    ("start", "past"),
+    [
+        ("earliest", [b"old", b"old", b"recent"]),
+        (datetime(1960, 1, 1, tzinfo=UTC), [b"old", b"old", b"recent"]),
+        ("between", [b"recent"]),
+        (datetime(9000, 1, 1, tzinfo=UTC), []),
+    ],
+)
+async def test_a_new_name_or_a_view_starts_where_it_asks(
+    is_direct, is_blocking, durable, start, past
+):
+    async with with_past(is_direct) as peer:
+        await trio.sleep(0.005)
+        between = datetime.now(timezone(timedelta(hours=-7)))
+        await trio.sleep(0.005)
+        await publish(peer, "jobs", b"recent")
+        options = {"durable": durable, "start": between if start == "between" else start}
+        if is_blocking:
+            address = peer.address
+            got = await trio.to_thread.run_sync(lambda: block_up_to_new(address, **options))
+        else:
+            got = await read_up_to_new(peer, **options)
+    assert sorted(got) == [b"new", b"new", *past]
+
+
+@pytest.mark.parametrize(
+    ("start", "remedy"),
+    [("oldest", "earliest"), (17, "datetime"), (datetime(2027, 1, 9), "time zone")],  # noqa: DTZ001
+)
+async def test_an_invalid_start_is_refused(start, remedy):
     async with roles.served() as (_, peer):
-        with pytest.raises(zt.ConfigurationError, match="latest"):
+        with pytest.raises(zt.ConfigurationError, match=remedy):
+            await read_up_to_new(peer, start=start)
+
+
+async def test_a_broker_without_the_verbs_refuses_a_start_before_it_creates_the_name():
+    async def as_in_0_17_0(_):
+        raise zt.NoHandler("no handler for 'topics'").passed_on()
+
+    async with roles.served() as (broker, peer):
+        broker.node.handle_stream("topics", as_in_0_17_0)
+        with pytest.raises(zt.NotSupported, match="upgrade the brokers"):
             await read_up_to_new(peer, start="earliest")
+        assert not await roles.lags(broker)
 
 
 async def test_a_gateway_routes_the_listing_to_the_broker_of_a_partition():

@@ -24,6 +24,7 @@ from ztransport._tls.settings import TLSConfig, for_both_sides
 from ztransport.config import DRAIN_TIMEOUT_SECONDS, NodeSettings
 from ztransport.gateway._lanes import GatewayLanes
 from ztransport.gateway._names import Names
+from ztransport.gateway._register import Register
 from ztransport.topics import partition_of
 from ztransport.topics._partition import PARTITIONS_MAX
 
@@ -92,7 +93,7 @@ class Gateway:
         node.handle_prefix("", brokers.forward)
         lanes = GatewayLanes(node, brokers, lambda: _is_standard(brokers))
         node._handle(layouts.SUBJECT, partial(self._receive_layout, lanes), False)
-        brokers._tasks.start_soon(brokers._announcer.run, lanes.divide)
+        brokers._tasks.start_soon(brokers._announcer.run, lanes.divide, self._copy_register)
         for subject in _TOPIC_STREAMS:  # A prefix handler of the program must not replace these.
             node.handle_stream(subject, self._relay)
         node.handle_stream_prefix("", self._relay)
@@ -109,10 +110,18 @@ class Gateway:
         self.brokers._partitions_check.note(message.peer, partitions)
         return lane_wire.NUMBER.pack(lanes.count)
 
+    async def _copy_register(self, number: int, may_be_broker: bool) -> None:
+        is_needed = may_be_broker and _is_standard(self.brokers)
+        await self.brokers._register.settle(number, must_copy=is_needed)
+
     async def _relay(self, stream: zt.Stream) -> None:
+        metadata = stream.metadata
+        is_query = stream.subject == "subscribe" and wire.is_partitions_query(metadata)
+        if not is_query and self.brokers._is_unsettled(stream.subject, metadata):
+            await self.brokers._register.wait_briefly(metadata)
         if self._is_stopping:
             raise zt.ShuttingDown(refusals.GATEWAY_STOPPING).passed_on()
-        if stream.subject == "subscribe" and wire.is_partitions_query(stream.metadata):
+        if is_query:
             await stream.send(wire.PARTITIONS.pack(self.brokers.partitions))
             return
         if self.relays_count >= self._relays_max:
@@ -347,6 +356,7 @@ class Brokers:
         """The brokers that were reached, by their number."""
         self._dial_errors: dict[int, zt.Error] = {}
         self._announcer = layouts.Announcer(node, self.peers, self.count, partitions)
+        self._register = Register(self.peers, self.count, partitions)
         self._partitions_check = layouts.PartitionsCheck(
             f"the gateway {node.node_id!r}", partitions
         )
@@ -403,11 +413,18 @@ class Brokers:
         metadata.pop(wire.GATEWAY_KEY, None)
         if stream.subject in _TOPIC_STREAMS:
             metadata[wire.GATEWAY_KEY] = self._announcer.token(follows_layout=_is_standard(self))
+        if self._is_unsettled(stream.subject, metadata):
+            metadata[wire.UNSETTLED_KEY] = b""
         # The subscriber's name is checked on any subject, because a broker's own handler may turn
         # any stream into a subscription.
         if stream.subject == "subscribe" or wire.SUBSCRIBER_KEY in metadata:
             metadata[wire.SUBSCRIBER_KEY] = self._delegation.name_of(stream).encode()
         return metadata
+
+    def _is_unsettled(self, subject: str, metadata: dict[str, bytes]) -> bool:
+        """Whether a stream has a start, and goes to a broker that may not know its name yet."""
+        has_start = subject == "subscribe" and wire.START_KEY in metadata
+        return has_start and _is_standard(self) and self._register.is_unsettled(metadata)
 
     async def _keep_upstream(self, upstream: _Upstream, client: zt.Peer, address: str) -> None:
         await upstream.keep(self._node, client)

@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+from ztransport._broker.wire import OFFSET_MAX
+
+
+def split_stamp(stamped: int) -> tuple[int, int]:
+    """Return the offset in a position's first field, and the bits above it, which stay in place."""
+    return stamped & OFFSET_MAX, stamped & ~OFFSET_MAX
+
 
 class Cursor:
     """How far a subscriber has read and acknowledged one partition.
@@ -9,10 +16,12 @@ class Cursor:
     The epoch changes with the broker's store. Offsets then begin again, and need a new cursor.
     """
 
-    __slots__ = ("committed", "early", "epoch", "next_offset")
+    __slots__ = ("committed", "early", "epoch", "next_offset", "stamp")
 
     def __init__(self, offset: int, epoch: bytes) -> None:
         self.epoch = epoch
+        self.stamp = 0
+        """What a position has above its offset, by which the partition recognises it."""
         self.next_offset = offset
         """The offset of the first message that has not been delivered."""
         self.committed = offset

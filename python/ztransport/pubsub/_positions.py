@@ -1,8 +1,11 @@
 """The format of `Delivery.position`.
 
-One partition's position is an offset and an epoch. A whole topic's position is `MARK`, followed by
-the position of each partition. A topic with a single partition has no mark, unless the subscriber
-passed ``partition="all"`` or a position with one. A position without the mark means partition 0.
+One partition's position is an offset and an epoch. The bits above the offset hold the partition's
+stamp, which is 0 if a broker or a client of 0.17.0 or older has made the position.
+
+A whole topic's position is `MARK`, followed by the position of each partition. A topic with a
+single partition has no mark, unless the subscriber passed ``partition="all"`` or a position with
+one. A position without the mark means partition 0.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ class TopicPosition:
         """Write a partition's part, if that is known."""
         if cursor.epoch:
             start = len(MARK) + number * POSITION.size
-            POSITION.pack_into(self.data, start, cursor.next_offset, cursor.epoch)
+            POSITION.pack_into(self.data, start, cursor.next_offset + cursor.stamp, cursor.epoch)
             self._pieces.clear()
 
     def share(self, number: int) -> Callable[[], bytes]:

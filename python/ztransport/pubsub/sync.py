@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from functools import partial
 from time import monotonic
 from typing import Any, Literal
@@ -95,7 +96,7 @@ def subscribe(
     hold: bool = False,
     partition: int | Literal["all"] | None = None,
     position: bytes | None = None,
-    start: Literal["latest"] | None = None,
+    start: Literal["earliest", "latest"] | datetime | None = None,
     on_gap: Callable[[int | None], object] | None = None,
 ) -> Iterator[Subscriber]:
     """Subscribe for the duration of a ``with`` block, as `ztransport.pubsub.subscribe` does.
@@ -112,7 +113,8 @@ def subscribe(
             Default: `False`, so each message or batch must be acknowledged before the next read.
         partition: Selects one partition by its number. Default: all partitions.
         position: A stored `Delivery.position` to resume after. Default: the committed offset.
-        start: With ``"latest"``, a new name starts at the topic's end. Default: it gets the past.
+        start: Where a view or a new name starts: ``"earliest"``, ``"latest"``, or a ``datetime``
+            with a time zone. By default, a view starts at the end, and a new name gets the past.
         on_gap: A function that the reading thread calls before the first message after a gap, with
             the number of lost messages or `None`. By default, losses raise `Rejected` once.
 
