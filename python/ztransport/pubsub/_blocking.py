@@ -144,7 +144,7 @@ class Subscriber:
         """Delete the committed offset and end the iteration. Waits for an unreachable broker.
 
         Any thread may call it. It acknowledges nothing, and raises `Closed` once the node has
-        drained.
+        drained. With ``shared=True``, the offset goes only with the last replica.
         """
         self._ahead.unsubscribe()
 

@@ -8,17 +8,24 @@ from ztransport.pubsub._merge import Merge
 from ztransport.pubsub._source import node_of
 
 
-def end_in_drain(merge: Merge, owner: object, has_unacknowledged: Callable[[], bool]) -> None:
+def end_in_drain(
+    merge: Merge,
+    owner: object,
+    has_unacknowledged: Callable[[], bool],
+    while_stopped: Callable[[], object] = bool,
+) -> None:
     """Let a drain end the iteration, and keep the node usable until the block has ended.
 
     ``owner`` is the task or thread that has entered the block. If it awaits the drain, the block
     cannot end. The drain then closes the subscription itself, once every message is acknowledged.
+    The drain calls ``while_stopped`` each time that it checks the subscription.
     """
 
     def is_working(excused: list[object]) -> bool:
         if merge.is_closed and not merge.is_stopped:  # It has unsubscribed before the drain.
             return False
         merge.stop_deliveries()
+        while_stopped()
         if owner not in excused:
             return True
         if merge.is_closed:

@@ -25,6 +25,7 @@ from ztransport.pubsub._draining import end_in_drain
 from ztransport.pubsub._forgotten import watching_for_forgotten
 from ztransport.pubsub._merge import Merge
 from ztransport.pubsub._reader import OnGap
+from ztransport.pubsub._replica_merge import ReplicaMerge
 from ztransport.sync._concurrency import Queue
 from ztransport.sync._loop import BackgroundLoop, expired, time_left, wait_slice
 from ztransport.sync._proxy import SharedExitStack
@@ -90,7 +91,7 @@ class ReadAhead:
         self._merge = await self._stack.enter_async_context(opening(on_gap=on_gap))
         self._stack.callback(self._flush)
         self._stack.enter_context(watching_for_forgotten(self._merge, self.outstanding))
-        end_in_drain(self._merge, self._thread, self._has_unacknowledged)
+        end_in_drain(self._merge, self._thread, self._has_unacknowledged, self._give_back_unread)
         # The loop closes its `open_things` at the interpreter's exit. A daemon thread's
         # subscription would otherwise stay open, and hold up the node's drain.
         self.loop.open_things.add(self._stack)
@@ -101,6 +102,15 @@ class ReadAhead:
         has_receipts = bool(self.outstanding.receipts)
         self._flush()
         return has_receipts
+
+    def _give_back_unread(self) -> None:
+        """Let a draining replica give up the partitions of which it has only read ahead."""
+        # A thread that has yet to notice the drain may still take from `unread`. Without `hold`,
+        # an unacknowledged message shows that none is about to.
+        is_safe = not self.outstanding.hold and self.outstanding.receipts
+        if isinstance(self._merge, ReplicaMerge) and is_safe and self.unread:
+            self._merge.give_back(list(self.unread))
+            self.unread.clear()
 
     async def close(self) -> None:
         """Send the last acknowledgements, and end the subscription if it has begun."""

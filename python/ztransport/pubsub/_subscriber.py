@@ -151,7 +151,7 @@ class Subscriber:
         """Delete the committed offset and end the iteration. Waits for an unreachable broker.
 
         Any task of the same event loop may call it. It acknowledges nothing, and raises `Closed`
-        once the node has drained.
+        once the node has drained. With ``shared=True``, the offset goes only with the last replica.
         """
         await self._merge.unsubscribe()
 

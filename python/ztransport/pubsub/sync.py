@@ -93,6 +93,7 @@ def subscribe(
     *,
     name: str | None = None,
     durable: bool = True,
+    shared: bool = False,
     hold: bool = False,
     partition: int | Literal["all"] | None = None,
     position: bytes | None = None,
@@ -109,6 +110,8 @@ def subscribe(
         name: Distinguishes several subscribers of one node and topic. Default: none.
         durable: With `False`, the subscriber is a view: it starts at the topic's end, and needs
             neither a name nor acknowledgements. Default: `True`.
+        shared: With `True`, the processes that pass this name divide the partitions among them. It
+            takes no ``position``. Default: `False`, so each process gets every message.
         hold: With `True`, any number of messages may be unacknowledged, also in several threads.
             Default: `False`, so each message or batch must be acknowledged before the next read.
         partition: Selects one partition by its number. Default: all partitions.
@@ -135,6 +138,7 @@ def subscribe(
         topic,
         name,
         durable=durable,
+        shared=shared,
         partition=partition,
         position=position,
         start=start,
