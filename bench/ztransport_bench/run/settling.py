@@ -28,18 +28,10 @@ PROBE_S = 0.1
 HTTP_IN_FLIGHT = 8
 PROBES_MIN = 6
 REQUESTS_MIN = 10_000
-"""A compiler waits until code is hot, so the CPU time may be level at first. It is judged after so
-many probes and requests, or else after `LEVEL_S`.
-"""
 LEVEL_S = 5.0
-LEVEL_S_MIN = 1.5
-"""The time for a server that shows no cold start. `--duration` shortens it, down to the minimum.
-A warm-up always has that minimum too, since a late verdict is better than none.
-"""
-BUSY_SHARE_MIN = 0.5
-PATIENCE_FACTOR = 3
-"""A server that used less than this share of that time as CPU time gets up to this factor more. On
-a busy machine, it would not reach the requests at which its cost falls.
+"""A compiler waits until code is hot, so the CPU time may be level at first: Tomcat's is for two
+seconds. It is judged after so many probes and requests, or else after this time under load, without
+the share that other programs took. Even a short run waits that long, once for each command.
 """
 SETTLED_SHARE = 0.9
 """The CPU time has settled if the last third of the requests needs this share of the middle
@@ -57,7 +49,9 @@ value. So such a server has settled only after this many requests, or this CPU t
 """
 LIMIT_S_MIN = 15.0
 LIMIT_S_MAX = 90.0
-"""Without `--duration`, one process may be warmed for half the run's time, within these bounds."""
+"""Without `--duration`, one process may be warmed for the run's time, within these bounds."""
+DURATION_S_MIN = 1.5
+"""A warm-up has this time even if `--duration` leaves none: a late verdict is better than none."""
 GENERATIONS_S = 120.0
 """Such a run restarts its processes less often if their warm-ups would take longer than this."""
 
@@ -85,9 +79,9 @@ def limit_s(profile: Profile, generation_s: float, variants: int) -> float:
     With `--duration`, the processes of so many `variants` share the time `generation_s`.
     """
     if not profile.duration_s:
-        return min(LIMIT_S_MAX, max(LIMIT_S_MIN, profile.seconds_expected / 2))
+        return min(LIMIT_S_MAX, max(LIMIT_S_MIN, profile.seconds_expected))
     processes = profile.starts_per_generation * variants * len(profile.handlers)
-    return max(LEVEL_S_MIN, generation_s / processes)
+    return max(DURATION_S_MIN, generation_s / processes)
 
 
 def generations(profile: Profile, warming_s: float) -> int:
@@ -113,13 +107,12 @@ def flood_of(
     return partial(measure, spec)
 
 
-def find(flood: Flood, level_s: float, seconds_max: float) -> Settling:
+def find(flood: Flood, seconds_max: float, *, is_likely_cold: bool = False) -> Settling:
     """Flood a new process until its CPU time for a request has stopped falling.
 
-    The flood ends after `seconds_max`, or after `level_s` if the process shows no cold start.
+    One that shows no cold start gets only `LEVEL_S`, unless it `is_likely_cold`.
     """
-    level_s = min(LEVEL_S, level_s)
-    seconds_max = max(LEVEL_S, seconds_max)  # In less time, noise could pass for a cold start.
+    seconds_max = max(LIMIT_S_MIN, seconds_max)  # In less time, noise could decide.
     probes: list[Sequence[Window]] = []
     curves: list[_Curve] = []
     begun = time.monotonic()
@@ -130,18 +123,12 @@ def find(flood: Flood, level_s: float, seconds_max: float) -> Settling:
             continue
         curves = [_Curve(side) for side in zip(*probes, strict=True)]
         unsure = [curve for curve in curves if not (curve.is_hot() and curve.has_settled())]
-        if all(spent_s >= _patience_s(curve, level_s, seconds_max) for curve in unsure):
+        are_level = not is_likely_cold and all(curve.is_level() for curve in unsure)
+        if not unsure or are_level or spent_s >= seconds_max:
             return _needed(curves)
     needed = _needed(curves)
     # A server that fails under a flood must not get one before its rate, unless it is known cold.
     return needed if needed.requests else Settling(is_settled=False)
-
-
-def _patience_s(curve: _Curve, level_s: float, seconds_max: float) -> float:
-    """Return how long to flood a process that is not yet known to be warm."""
-    if curve.cpu_s < BUSY_SHARE_MIN * level_s:
-        level_s *= PATIENCE_FACTOR
-    return max(level_s, seconds_max) if curve.starts_cold() else level_s
 
 
 def _needed(curves: Sequence[_Curve]) -> Settling:
@@ -197,7 +184,7 @@ class _Curve:
         self._served = [0, *accumulate(probe.count for probe in probes)]
         self._used_us = _accumulated_us(probes, "broker")
         self._load_us = _accumulated_us(probes, "generator")
-        self.cpu_s = self._used_us[-1] / 1e6
+        self._loaded_s = sum(probe.seconds * (1 - (probe.foreign_share or 0)) for probe in probes)
         self._requests = self._served[-1]
         self._middle = min(self._position(self._requests / 3), self._end - 2)
         self._last = max(self._middle + 1, self._position(2 * self._requests / 3) - 1)
@@ -217,13 +204,17 @@ class _Curve:
         """Whether a compiler would have begun its work."""
         return self._end >= PROBES_MIN and self._requests >= REQUESTS_MIN
 
+    def is_level(self) -> bool:
+        """Whether a cold start would have shown by now, and has not."""
+        return self._loaded_s >= LEVEL_S and not self.starts_cold()
+
     def starts_cold(self) -> bool:
         """Whether the first requests cost clearly more than the latest."""
         return self._may_compile() or self._cost(0, self._middle) > COLD_FACTOR * self._latest_cost
 
     def has_settled(self) -> bool:
         """Whether the cost has stopped falling, and is unlikely to fall again."""
-        is_early = self._requests < COMPILED_REQUESTS and self.cpu_s < COMPILED_CPU_S
+        is_early = self._requests < COMPILED_REQUESTS and self._used_us[-1] < 1e6 * COMPILED_CPU_S
         if is_early and self._may_compile():
             return False
         return self._latest_cost >= SETTLED_SHARE * self._cost(self._middle, self._last)

@@ -52,7 +52,7 @@ def in_tiers(served):
 
 
 def find(flood, seconds_max=LIMIT_S_MAX):
-    return settling.find(flood, LEVEL_S, seconds_max)
+    return settling.find(flood, seconds_max)
 
 
 @pytest.mark.parametrize(
@@ -73,12 +73,12 @@ def test_a_new_process_gets_the_requests_after_which_the_first_was_warm(cost, co
     assert cold <= later.served <= 3 * cold
 
 
-@pytest.mark.parametrize("seconds_max", [2, 8, 12, 20])
+@pytest.mark.parametrize("seconds_max", [15, 20, 25])
 def test_a_level_stretch_between_two_compilers_does_not_pass_for_settled(seconds_max):
     assert not find(Process(in_tiers).flood, seconds_max).is_settled
 
 
-@pytest.mark.parametrize(("us", "probes"), [(10, 6), (200, 20), (10_000, 46)])
+@pytest.mark.parametrize(("us", "probes"), [(10, 6), (200, 20), (10_000, 51)])
 def test_a_server_with_a_level_cost_gets_no_flood_before_its_rate(us, probes):
     process = Process(lambda _: us)
     assert find(process.flood) == Settling(0, is_settled=True)
@@ -109,14 +109,13 @@ def test_both_sides_get_the_warm_up_of_the_colder_one():
     assert find(lambda: [*level.flood(), *cold.flood()]).requests > COMPILED_AT
 
 
-def test_a_server_on_a_busy_machine_gets_more_time_to_show_its_cold_start():
-    process = Process(lambda served: 500 if served < COMPILED_AT else 100)
+def test_a_busy_machine_or_another_cold_command_gives_a_cold_start_more_time_to_show():
+    def cost(served):
+        return 2_000 if served < COMPILED_AT else 500
 
-    def flood():
-        CLOCK.now += 4 * PROBE_S
-        return process.flood()
-
-    assert find(flood).requests >= COMPILED_AT
+    assert find(Process(cost).flood) == Settling()
+    assert find(Process(cost, foreign_share=0.5).flood).requests >= COMPILED_AT
+    assert settling.find(Process(cost).flood, 60, is_likely_cold=True).requests >= COMPILED_AT
 
 
 def test_a_machine_that_gets_faster_is_no_cold_start():
