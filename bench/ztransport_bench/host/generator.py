@@ -25,10 +25,10 @@ object per line, each describing a measurement window, and exits at EOF. The key
   open for later windows, which warm up for ``kept_warm_up_s``; ``gated``, to wait for a line of
   input after ``begin`` and after ``end``.
 - ``load``: ``{"mode": "closed"}`` keeps ``window`` operations in flight on each connection, and
-  ends after ``calls_max``, but not before ``calls_min``. ``{"mode": "open", "rate": …, "arrivals":
-  "constant" or "poisson", "seed": …}`` schedules every send before the window begins.
-  ``in_flight_max`` and the receiver's credit limit the operations in flight; a send that they delay
-  keeps its scheduled time, and counts in ``in_flight_capped``.
+  ends after ``calls_max``. ``{"mode": "open", "rate": …, "arrivals": "constant" or "poisson",
+  "seed": …}`` schedules every send before the window begins. ``in_flight_max`` and the receiver's
+  credit limit the operations in flight; a send that they delay keeps its scheduled time, and counts
+  in ``in_flight_capped``.
 - ``probe_after_s``: if operations are in flight this long after the end, three more start. The
   result's ``silent_s`` is the time from then until any operation completed.
 

@@ -67,8 +67,6 @@ pub(crate) struct Window {
     in_flight_max: usize,
     /// The number of sends after which a closed loop ends.
     sends_max: u64,
-    /// The number of sends that a closed loop makes even after `end`.
-    sends_min: u64,
     /// The number of scheduled operations that have been sent. `attempted` also counts those that
     /// are due but wait for the in-flight limit or for flow-control credit.
     sent: usize,
@@ -95,7 +93,6 @@ impl Window {
             in_flight: 0,
             in_flight_max,
             sends_max: u64::MAX,
-            sends_min: 0,
             sent: 0,
             attempted: 0,
             sent_at: None,
@@ -112,11 +109,6 @@ impl Window {
     /// Ends a closed loop after `sends_max` sends.
     pub(crate) fn with_sends_max(self, sends_max: u64) -> Window {
         Window { sends_max, ..self }
-    }
-
-    /// Prolongs a closed loop until it has made `sends_min` sends.
-    pub(crate) fn with_sends_min(self, sends_min: u64) -> Window {
-        Window { sends_min, ..self }
     }
 
     /// Asks for a probe if operations are still in flight this long after the end.
@@ -187,8 +179,7 @@ impl Window {
     }
 
     fn next_closed(&self, now: u64) -> Next {
-        let has_time = now < self.end || self.tally.sent < self.sends_min;
-        if has_time && self.tally.sent < self.sends_max {
+        if now < self.end && self.tally.sent < self.sends_max {
             Next::Send { intended: now }
         } else {
             Next::Done
@@ -199,13 +190,7 @@ impl Window {
     /// that is due by `now` is counted in `Tally::capped`, once each.
     pub(crate) fn defer(&mut self, now: u64) -> Next {
         let Schedule::Open { times } = &self.schedule else {
-            // After the end, only `sends_min` keeps a closed loop going, and a reply wakes it.
-            let is_prolonged = now >= self.end;
-            return Next::At(if is_prolonged {
-                now + DRAIN_NANOS_MAX
-            } else {
-                self.end
-            });
+            return Next::At(self.end);
         };
         while let Some(intended) = times.get(self.attempted).map(|offset| self.begin + offset)
             && intended <= now
@@ -470,17 +455,6 @@ mod tests {
         assert_eq!(now, window.begin() + SECOND + OVERRUN_NANOS_MAX + 1);
         assert_eq!((window.tally.sent, window.in_flight()), (10, 10));
         assert!(window.unsent() > 900);
-    }
-
-    #[test]
-    fn a_closed_loop_makes_its_least_sends_after_its_end_and_sleeps_between_them() {
-        let mut window = Window::new(Schedule::Closed, 0, MS, 0).with_sends_min(2);
-        for now in [0, SECOND] {
-            assert_eq!(window.next(now), Next::Send { intended: now });
-            window.sent(now, now);
-            assert!(matches!(window.defer(now), Next::At(until) if until > now));
-        }
-        assert_eq!(window.next(SECOND), Next::Done);
     }
 
     #[test]

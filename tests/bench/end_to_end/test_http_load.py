@@ -198,12 +198,6 @@ def test_the_clients_close_one_connection_for_so_many_requests(requests, connect
     assert result["reopened"] == 0
 
 
-def test_a_closed_loop_makes_its_least_calls_although_its_time_is_over():
-    with serving(replying(OK)) as server:
-        result = measure(server.port, connections=1, calls_min=3, seconds=1e-6)
-    assert counts(result) == (3, {})
-
-
 def test_one_closing_reply_does_not_end_keep_alive():
     numbers = count()
 
