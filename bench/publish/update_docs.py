@@ -6,8 +6,8 @@ first mark names. A record must be of a clean commit, and have enough blocks for
 whose check failed says so.
 A default run may have at most 10 % disturbed windows. The runs in the folder extra beside it whose
 names begin with second-processor or arm are compared with it.
-A run of several rates or sizes, of gRPC alone, or whose name begins with memory, replaces only its
-own section.
+A run of several rates or sizes, of gRPC alone, of an HTTP server, or whose name begins with memory,
+replaces only its own section.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from comparisons.sim import overview as sim_overview
 from comparisons.zeebe import table as zeebe_table
 from publish import (
     answers,
+    break_even,
     connection_memory,
     curve,
     gossip,
@@ -273,6 +274,9 @@ def _sections_of_run(record: Path, result: Result) -> list[tuple[Path, str]]:
     if connection_memory.is_memory(record):
         parts = connection_memory.paragraphs(record, summary)
         return [(PAGE, _of_own_run("memory", record, summary, parts))]
+    if break_even.is_shown(result):
+        parts = break_even.paragraphs(result)
+        return [(break_even.PAGE, _of_own_run("break_even", record, summary, parts))]
     if result.sizes:
         advice, *rest = curve.paragraphs(result)
         parts = [advice, f"![{_SIZES_TITLE}]({_SIZES_CHART.name})", *rest]
@@ -341,9 +345,13 @@ def _is_only_grpc(summary: Summary) -> bool:
     return main_sweep(summary).workload in (summary.manifest["scenario"].get("grpc") or ())
 
 
-def _charts_of_run(summary: Summary) -> Iterator[tuple[Path, str]]:
+def _charts_of_run(result: Result) -> Iterator[tuple[Path, str]]:
     from ztransport_bench.report.charts import lead_chart, plots, size_charts
 
+    if break_even.is_shown(result):
+        yield break_even.CHART, _svg(break_even.figure(result), "break-even", break_even.TITLE)
+        return
+    summary = result.summary
     sweep = main_sweep(summary)
     if sizes := size_groups.sweeps_by_size(summary):
         if by_size := size_charts.chart(sizes, statistics.SERVER_CPU):
@@ -421,7 +429,7 @@ def _publish_run(record: Path) -> None:
     result = evaluate(open_run(record))
     # Both may refuse the run, so nothing is written before both are built.
     texts = _sections_of_run(record, result)
-    charts = {} if connection_memory.is_memory(record) else dict(_charts_of_run(result.summary))
+    charts = {} if connection_memory.is_memory(record) else dict(_charts_of_run(result))
     for page, written in texts:
         _write(page, written)
     for path, chart in charts.items():

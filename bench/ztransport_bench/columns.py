@@ -48,7 +48,8 @@ class Runs(dict[str, Column]):  # pandas reads only a dict as columns.
 
     The columns `block`, `round`, `order` and `generation` give a window's position in the run. A
     new generation begins each time that the run restarts the measured processes. `variant`,
-    `workload`, `load`, `rate_asked` and `in_flight` say what the window measured.
+    `workload`, `load`, `rate_asked` and `in_flight` say what the window measured. The load is
+    `open`, `closed`, or `connect` for the new connections that give an HTTP server's break-even.
 
     The measurements are `count`, `sent`, `rejected`, `bytes`, `seconds`, `throughput` (in messages
     a second), `cores`, `steal_share` and `generator_busy_share`. `cpu_us` and `cpu_us_<role>` are
@@ -137,7 +138,8 @@ def _windows_of(run: Run) -> list[Window]:
     """List the windows that get a row."""
     steps = [window for window in run.rows if window.staircase]
     sustained_loads = [window for window in run.rows if window.is_sustained]
-    return [*st.measured(run), *steps, *sustained_loads]
+    new_connections = [window for window in run.rows if window.has_new_connections]
+    return [*st.measured(run), *steps, *sustained_loads, *new_connections]
 
 
 def _compute_columns(result: Result) -> dict[str, Column]:

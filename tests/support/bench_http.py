@@ -48,3 +48,13 @@ def run_of(kept_us=KEPT_US, *, change=lambda _: None, rates=(RATE, None), noise=
 def text_of(run):
     """Return the terminal's summary on one line."""
     return " ".join(str(answer.of(evaluate(run))).split())
+
+
+def with_new_connections(run, new_us, *, rate=RATE, noise=0.02, seed=1):
+    """Add each block's windows of new connections."""
+    source = random.Random(seed)
+    windows = list(run.windows)
+    for block, variant in itertools.product(range(6), new_us):
+        line = measured(variant, block, rate, new_us[variant] * source.lognormvariate(0, noise))
+        windows.append(line | {"load": "connect", "count": 20, "opened": 20})
+    return Run(run.path, run.manifest, windows)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 __all__ = [
     "ALPN",
@@ -12,6 +13,8 @@ __all__ = [
     "FALLBACK_GROUP",
     "GROUP",
     "GROUP_TITLES",
+    "KEY_TYPE",
+    "KEY_TYPES",
     "NEGOTIATED",
     "SERVER_NAME",
     "VERSION",
@@ -35,6 +38,9 @@ FALLBACK_GROUP = "SECP256R1"
 """The key exchange of the whole run if the user's server lacks `GROUP`."""
 GROUP_TITLES = {GROUP: "X25519", FALLBACK_GROUP: "P-256"}
 """The names that people, OpenSSL and BoringSSL use. The keys are those of rustls and of records."""
+KEY_TYPE = "ecdsa"
+KEY_TYPES: dict[str, Literal["ecdsa", "rsa"]] = {KEY_TYPE: "ecdsa", "rsa2048": "rsa"}
+"""The values of `--key-type`, with their names in `ztransport.certs`."""
 ALPN = "zt/1"
 NEGOTIATED = {"version": VERSION, "cipher_suite": CIPHER_SUITE, "group": GROUP}
 SERVER_NAME = "localhost"
@@ -74,12 +80,13 @@ class Files:
         return GROUP_TITLES[self.group]
 
 
-def new_pems(*hosts: str) -> dict[str, bytes]:
-    """Issue one ECDSA P-256 leaf from a new CA; return the PEMs in the order of `Files`."""
+def new_pems(*hosts: str, key_type: str = KEY_TYPE) -> dict[str, bytes]:
+    """Issue one leaf from a new CA; return the PEMs in the order of `Files`."""
     from ztransport import certs  # scripts/proxies.py imports this module before the build.
 
     ca = certs.create_authority("ztransport bench")
-    leaf = ca.issue(list(dict.fromkeys([SERVER_NAME, "127.0.0.1", *hosts])))
+    names = list(dict.fromkeys([SERVER_NAME, "127.0.0.1", *hosts]))
+    leaf = ca.issue(names, key=KEY_TYPES[key_type])
     return {
         "chain": leaf.chain_pem,
         "key": leaf.key_pem,
@@ -118,19 +125,26 @@ def certificate(chain_pem: bytes) -> dict[str, object]:
     """Describe the run's certificate chain and its handshake signature, for the stored results.
 
     The signature scheme is known without capturing a handshake: the run's CA has issued only this
-    leaf, and TLS 1.3 allows one scheme per curve (RFC 8446 section 4.2.3).
+    leaf, and TLS 1.3 allows one scheme per curve (RFC 8446 section 4.2.3). With RSA it allows only
+    PSS, whose hash the server chooses.
     """
     # Every measured process imports this module, and only the runner needs these.
     from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.asymmetric import ec, rsa
     from cryptography.hazmat.primitives.serialization import Encoding
 
     chain = x509.load_pem_x509_certificates(chain_pem)
     key = chain[0].public_key()
-    assert isinstance(key, ec.EllipticCurvePublicKey)  # `issue` only makes ECDSA keys
+    if isinstance(key, rsa.RSAPublicKey):
+        name = f"RSA {key.key_size}"
+        signature = "rsa_pss_rsae"
+    else:
+        assert isinstance(key, ec.EllipticCurvePublicKey)  # the other one of `KEY_TYPES`
+        name = f"ECDSA {key.curve.name}"
+        signature = SIGNATURES[key.curve.name]
     return {
-        "key": f"ECDSA {key.curve.name}",
-        "signature": SIGNATURES[key.curve.name],
+        "key": name,
+        "signature": signature,
         "chain_certificates": len(chain),
         "chain_bytes": sum(len(certificate.public_bytes(Encoding.DER)) for certificate in chain),
     }

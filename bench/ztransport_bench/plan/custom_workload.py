@@ -14,6 +14,7 @@ OF_A_WORKLOAD = (
     "size",
     "payload",
     "connections",
+    "requests_per_connection",
     "in_flight",
     "pattern",
     "handler",

@@ -33,6 +33,7 @@ SIZE = 128
 """The default size of a message, in bytes."""
 CONNECTIONS_MAX = 9_000
 IN_FLIGHT_MAX = 65_536
+REQUESTS_PER_CONNECTION_MAX = 1_000_000
 CLUSTER_CLIENTS = 64
 IN_FLIGHT = {**dict.fromkeys(PATTERNS, 64), "publish": 256, "connect": 16}
 """By messaging pattern, the messages in flight at which the search for peak throughput starts.
@@ -55,6 +56,11 @@ def parse_load(
     _check_protocol(settings, endpoints, is_http=request is not None)
     if request is not None:
         return _http_load(settings, pattern, request)
+    if settings.requests_per_connection is not None:
+        raise BenchError(
+            f"--requests-per-connection is for HTTP: give {http_request.EXAMPLE} with --command "
+            "or an HTTP --target, or else --pattern connect"
+        )
     method, payload = _method_and_payload(settings, pattern, endpoints)
     size = _message_size(settings.size, payload, THROUGH_GATEWAY.get(pattern, pattern))
     load = _generated_load(settings, pattern, size, payload)
@@ -146,10 +152,14 @@ def _http_load(settings: Settings, pattern: str, method: str) -> Workload:
     has_body = settings.given("size", "payload") or method.partition(" ")[0] in _WITH_BODY
     size = _message_size(settings.size, payload, pattern) if has_body else 0
     title = _describe_call(pattern, http_request.redacted(method), None)
+    requests = _requests_per_connection(settings, pattern)
+    if requests:
+        title += f", {requests:,} on each connection"
     load = dataclasses.replace(
         _generated_load(settings, pattern, size, payload),
         title=f"{title}, {_describe_payload(size, payload)}" if has_body else title,
         wire=HTTP,
+        requests_per_connection=requests,
         metadata=_parse_metadata(settings, HTTP),
         method=method,
     )
@@ -161,6 +171,16 @@ def _http_load(settings: Settings, pattern: str, method: str) -> Workload:
     if load.window_is_fixed and load.window > 1:
         raise BenchError("HTTP/1.1 has one request on each connection: leave out --in-flight")
     return dataclasses.replace(load, window=1, window_is_fixed=True)
+
+
+def _requests_per_connection(settings: Settings, pattern: str) -> int | None:
+    requests = settings.count("requests_per_connection", 1, REQUESTS_PER_CONNECTION_MAX)
+    if requests and pattern == "connect":
+        raise BenchError(
+            "--pattern connect has one request on each connection: leave it out, or leave out "
+            "--requests-per-connection"
+        )
+    return requests
 
 
 def _client_load(

@@ -29,7 +29,7 @@ key = {key}
 sslVersion = {version}
 ciphersuites = {suite}
 curves = {group}
-sessionResume = no
+sessionResume = {resumes}
 """
 
 
@@ -68,6 +68,7 @@ def configure(_: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
             version=VERSION,
             suite=files.cipher_suite,
             group=files.openssl_group,
+            resumes="yes" if leg.issues_tickets else "no",
         )
         for leg in legs
     )

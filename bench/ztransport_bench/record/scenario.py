@@ -65,6 +65,8 @@ class Scenario:
     """With `--command`, by variant: the `requests` that warm it, and whether it `is_settled`."""
     open_s: float | None = None
     """The profile's seconds of open loop."""
+    key_type: str | None = None
+    """The value of `--key-type`, unless that is the default."""
     emulated_rtt_s: float | None = None
     reference: Record | None = None
     """The workload of the echo that tracks the machine's speed; None if the run has none."""

@@ -56,7 +56,8 @@ class Window:
     """Whether this is a step of the search for capacity."""
 
     # These members describe the load that was requested.
-    load: Literal["open", "closed"]
+    load: Literal["open", "closed", "connect"]
+    """The load "connect" is an open loop of new connections, which only the break-even uses."""
     rate_asked: float | None
     in_flight: int | None = None
     seconds_asked: float | None = None
@@ -119,7 +120,12 @@ class Window:
     @property
     def is_in_round(self) -> bool:
         """Whether the other variants have a window under the same load, to pair with."""
-        return not (self.is_sustained or self.staircase)
+        return not (self.is_sustained or self.staircase or self.has_new_connections)
+
+    @property
+    def has_new_connections(self) -> bool:
+        """Whether this window shows what a new connection costs, for the break-even."""
+        return self.load == "connect"
 
     def histogram(self, kind: str) -> Histogram | None:
         """Decode one of `histograms.KINDS`; None if it is missing or empty. Raises BenchError."""

@@ -13,6 +13,7 @@ from typing import Any
 from ztransport_bench.record import origin
 from ztransport_bench.report import before_after
 from ztransport_bench.result import Result
+from ztransport_bench.stats.statistics import MTLS, TLS
 
 __all__ = ["capacity", "decision", "of"]
 
@@ -106,6 +107,8 @@ decision = _object(
         "first_hop": list,
     }
 )
+_BREAK_EVEN_KEYS = ("new", "kept", "requests", "low", "high")
+_break_even = _object(_plain(*_BREAK_EVEN_KEYS))
 
 
 def of(result: Result) -> dict[str, Any]:
@@ -125,8 +128,18 @@ def of(result: Result) -> dict[str, Any]:
         "scenes": [_scene(scene) for scene in summary.all_scenes],
         **_counts(summary),
         "decision": decision(result.main),
+        "break_even": _break_evens(result),
         "server": origin.server(summary.manifest),
     }
     if result.change:
         document["change"] = before_after.figures(result.change)
     return document
+
+
+def _break_evens(result: Result) -> dict[str, Any] | None:
+    """Return the break-even of TLS, with that of mutual TLS in it; None if the run has neither."""
+    found = result.main.evidence.break_evens
+    if not found:
+        return None
+    first_hop = _break_even(found.get(TLS)) or dict.fromkeys(_BREAK_EVEN_KEYS)
+    return {**first_hop, "mutual": _break_even(found.get(MTLS))}

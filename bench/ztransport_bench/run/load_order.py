@@ -13,7 +13,7 @@ from dataclasses import replace
 from itertools import groupby
 
 from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.run.blocks import Place
+from ztransport_bench.run.blocks import CONNECT, Cell, Place
 
 
 def phases(profile: Profile) -> list[Profile]:
@@ -48,6 +48,15 @@ def join_groups(profile: Profile, first: list[Place], second: list[Place]) -> li
     return _sort_by_load([*first, *second], profile)
 
 
+def _turn(cell: Cell, profile: Profile) -> int:
+    """New connections follow the rates with which they are compared, on servers as warm."""
+    if not profile.rates:
+        return 0
+    if cell.load == CONNECT:
+        return 1
+    return 0 if cell.rate in profile.rates else 2
+
+
 def _sort_by_load(places: Sequence[Place], profile: Profile) -> list[Place]:
     """Put the user's rates first, then the other rates, then the closed loop, and renumber them.
 
@@ -56,10 +65,10 @@ def _sort_by_load(places: Sequence[Place], profile: Profile) -> list[Place]:
     """
     has_own_processes = profile.starts_per_generation > 1
 
-    def rank(place: Place) -> tuple[int, bool, float]:
+    def rank(place: Place) -> tuple[int, int, float]:
         cell = place.cell
         start = profile.workloads.index(cell.workload) if has_own_processes else 0
-        return start, cell.rate not in profile.rates, cell.rate or math.inf
+        return start, _turn(cell, profile), cell.rate or math.inf
 
     next_orders: dict[int, int] = {}
     for place in places:

@@ -358,6 +358,8 @@ class Summary:
     """The machine's speed at its 90th percentile, divided by that at its 10th."""
     followers: follower_findings.Findings = field(default_factory=follower_findings.Findings)
     limits: Limits = field(default_factory=Limits)
+    new_connections: list[Window] = field(default_factory=list)
+    """The windows of new connections, which only the break-even uses."""
 
     @cached_property
     def scenario(self) -> Scenario:
@@ -416,6 +418,7 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
         swing=machine_speed.swing(run.rows),
         followers=follower_findings.summarise_followers(run.rows),
         limits=limits,
+        new_connections=[window for window in run.rows if window.has_new_connections],
     )
 
 

@@ -24,6 +24,7 @@ from ztransport_bench.plan.targets import SCHEMES
 from ztransport_bench.plan.variants import CONTROLS, EDGE, GATEWAY_TLS, PLAIN, VARIANTS
 from ztransport_bench.record import recorded_cores
 from ztransport_bench.record.scenario import Scenario
+from ztransport_bench.record.window import Window
 from ztransport_bench.stats import intervals, staircase_steps
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.statistics import Comparison, Costs, Scene, Summary
@@ -38,6 +39,7 @@ CLUSTER_LARGE = "cluster-64k"
 CLUSTER_PUBLISH = "cluster-publish"
 CLUSTER_DEEP = "cluster-echo-x1024"
 CLUSTER_REPLICATED = "cluster-replicated"
+CONNECT = "connect-128"
 MAIN_WORKLOADS = ("request-128", "request-128-x64")
 BRIEF = "brief"
 """The profile of `make bench`."""
@@ -100,6 +102,8 @@ class Sweep:
     tls_owner: str = ""
     """The name of the server in "TLS in uvicorn"; empty if "the process" is clear enough."""
     is_http: bool = False
+    new_connections: list[Window] = field(default_factory=list)
+    """The windows of new connections, for the break-even."""
 
     @property
     def is_searched(self) -> bool:
@@ -317,6 +321,7 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
         program=scenario.program,
         tls_owner=scenario.tls_owner,
         is_http=scenario.is_http,
+        new_connections=[one for one in summary.new_connections if one.workload == workload],
     )
 
 

@@ -32,6 +32,8 @@ For both questions:
 
 11. A cluster that measured TLS in the gateway gets a second choice, among the variants that encrypt
     only the first hop. It does not change the recommendation.
+12. The recommendation for an HTTP server holds for kept connections. The variants that have not
+    failed are also compared for each number of requests on a connection (`stats/break_even.py`).
 
 Both questions start from each variant's trials, which `rate_trials` judges. A decision also says
 which sustained load it still lacks (`sustained_rules`). The job measures that, and decides again.
@@ -44,7 +46,7 @@ from dataclasses import replace
 from typing import Any, NoReturn, TypeVar
 
 from ztransport_bench.plan.variants import CONTROLS, GATEWAY_TLS
-from ztransport_bench.stats import size_groups, terms
+from ztransport_bench.stats import break_even, size_groups, terms
 from ztransport_bench.stats.statistics import Scene, Summary
 from ztransport_bench.stats.sweep import Sweep, main_sweep
 from ztransport_bench.stats.terms import UNSURE, Division, Reason
@@ -86,7 +88,10 @@ def decide(
         decision = _decide_by_capacity(summary, sweep)
 
     # Rule 11: a cluster gets a second choice.
-    return _add_first_hop(decision)
+    decision = _add_first_hop(decision)
+
+    # Rule 12: an HTTP server gets its break-even.
+    return _add_break_evens(summary, decision)
 
 
 # Rule 1: several sizes
@@ -106,6 +111,9 @@ def combine_sizes(decisions: Sequence[Judged]) -> Judged:
         if decision.evidence.to_sustain:
             evidence = decision.evidence
             break
+
+    break_evens = break_even.common([decision.evidence.break_evens for decision in decisions])
+    evidence = replace(evidence, break_evens=break_evens)
 
     # The rate to plan with is one that a single variant has passed at every size.
     sustained_rate: float = 0
@@ -387,6 +395,16 @@ def _divide_by_capacity(evidence: Evidence, names: Sequence[str]) -> Division:
         else:
             able.append(name)
     return Division(able, failed, unsure)
+
+
+# Rule 12: the break-even
+
+
+def _add_break_evens(summary: Summary, decision: Judged) -> Judged:
+    reasons = decision.ruled_out.items()
+    failed = [name for name, reason in reasons if reason.cause not in terms.OUTDONE]
+    break_evens = break_even.find(decision.evidence.sweep, summary.scenario, excluded=failed)
+    return replace(decision, evidence=replace(decision.evidence, break_evens=break_evens))
 
 
 # What the rules share

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 
 from ztransport_bench._public import public
+from ztransport_bench.stats.break_even import BreakEven
 from ztransport_bench.stats.sweep import Sweep
 from ztransport_bench.stats.terms import Reason
 from ztransport_bench.verdict.capacity_rules import Capacity
@@ -84,6 +85,8 @@ class Evidence:
     """The variants whose sustained load the answer needs."""
     to_sustain: Sequence[tuple[str, float]] = ()
     """The variants and rates that still lack that load, in the order to measure them."""
+    break_evens: Mapping[str, BreakEven] = field(default_factory=dict)
+    """From how many requests on a connection an HTTP server's own TLS or mutual TLS wins."""
 
 
 @dataclass(frozen=True, slots=True)

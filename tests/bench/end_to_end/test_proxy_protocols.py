@@ -80,6 +80,27 @@ def test_a_tcp_proxy_admits_a_client_with_any_alpn_name_or_none(name, files):
                     assert client.selected_alpn_protocol() is None
 
 
+@pytest.mark.parametrize("issues_tickets", [False, True])
+@pytest.mark.parametrize("name", [name for name in KINDS if name != "relay"])
+def test_a_proxy_speaks_p256_and_issues_tickets_only_if_asked(name, issues_tickets, files):
+    files = replace(files, group=tls_settings.FALLBACK_GROUP)
+    context = ssl.create_default_context(cafile=files.trust_path)
+    context.set_ecdh_curve("prime256v1")
+    with serving(replying(OK)) as server:
+        leg = Leg(free_port(), server.port, True, protocol="tcp", issues_tickets=issues_tickets)
+        with proxy(name, leg, files):
+            session = None
+            for _ in range(2):
+                raw = socket.create_connection((leg.host, leg.port), 30)
+                options = {"server_hostname": "localhost", "session": session}
+                with context.wrap_socket(raw, **options) as client:
+                    client.sendall(b"any bytes\r\n\r\n")
+                    read_reply(client)
+                    session = client.session
+                    is_resumed = client.session_reused
+    assert is_resumed == issues_tickets
+
+
 def read_reply(client):
     reply = b""
     while not reply.endswith(b"hi"):

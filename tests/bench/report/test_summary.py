@@ -4,7 +4,16 @@ import re
 
 import pytest
 
-from tests.support.bench_choices import CPU_US, ECHO, GATEWAY, MESH, NGINX, OTHERS, run_of
+from tests.support.bench_choices import (
+    CPU_US,
+    ECHO,
+    GATEWAY,
+    MESH,
+    NGINX,
+    OTHERS,
+    measured,
+    run_of,
+)
 from tests.support.bench_results import in_full, result_of
 from tests.support.bench_runs import encoded
 from ztransport_bench.report import answer, page, verbose
@@ -170,6 +179,25 @@ def test_the_advice_for_other_workloads_names_the_dearest_one():
 def test_the_advice_says_where_another_variant_wins(loads, variant, upset):
     text = flat(text_of(default_run(*((LARGE, load, variant, slower(3)) for load in loads))))
     assert f"Both choices also win with 3 brokers. With 64 KiB messages, {upset}" in text
+
+
+@pytest.mark.parametrize(
+    ("own_us", "sentence"),
+    [
+        (500, "TLS in the gateway also wins with a new connection for each request."),
+        (3_000, "TLS at nginx wins instead with a new connection for each request."),
+        (
+            1_500,
+            "On the first hop, no variant clearly wins with a new connection for each request.",
+        ),
+    ],
+)
+def test_the_advice_says_whether_the_first_hop_holds_for_new_connections(own_us, sentence):
+    run = default_run()
+    for block in range(6):
+        for name, us in {"plain": 100, "tls": own_us, NGINX: 1_500}.items():
+            run.windows.append(measured(name, block, None, us, work="connect-128"))
+    assert sentence in flat(text_of(run))
 
 
 def test_the_advice_claims_no_win_that_noise_leaves_open():

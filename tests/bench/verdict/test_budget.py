@@ -220,7 +220,10 @@ def test_a_published_rate_sweep_replaces_only_its_own_section():
     summary.manifest["environment"]["commit"] = "0123456789"
     ((_, text),) = update_docs._sections_of_run(Path("new"), result_of(summary))
     assert text.startswith("<!-- ladder: new -->\nUse TLS in the process.")
-    assert dict(update_docs._charts_of_run(summary)).keys() == update_docs.SWEEP_CHARTS.keys()
+    assert (
+        dict(update_docs._charts_of_run(result_of(summary))).keys()
+        == update_docs.SWEEP_CHARTS.keys()
+    )
 
 
 @pytest.mark.parametrize(

@@ -14,6 +14,7 @@ from ztransport_bench.changes.pairs import Pair
 from ztransport_bench.record import Run
 from ztransport_bench.record.limits import limits_of
 from ztransport_bench.report.charts import (
+    break_even_chart,
     change_chart,
     lead_chart,
     plots,
@@ -87,7 +88,10 @@ def main_drawings(result: Result) -> Iterator[Drawing]:
     budget_s = result.sweep.budget_s
     if result.sizes:
         yield from _draw_sizes(result.run, result.size_sweeps)
+        for size, part in result.sizes.items():
+            yield from _draw_break_evens(part, size_tables.span([size]))
     elif result.change is None:
+        yield from _draw_break_evens(result)
         yield from _draw_variants(result)
         yield from _draw_timelines(result.run, budget_s)
     else:
@@ -100,6 +104,14 @@ def grpc_drawing(summary: Summary) -> Drawing | None:
     if (scene := grpc_scene(summary)) is None:
         return None
     return Drawing(plots.cpu_per_call(scene), "grpc", "CPU time of a call")
+
+
+def _draw_break_evens(result: Result, size: str = "") -> Iterator[Drawing]:
+    evidence = result.main.evidence
+    for own, found in evidence.break_evens.items():
+        figure = break_even_chart.chart(evidence.sweep, found)
+        caption = ", ".join(filter(None, (break_even_chart.CAPTIONS[own], size)))
+        yield Drawing(figure, f"{own}-{evidence.sweep.workload}", caption, break_even_chart.REMARK)
 
 
 def _draw_sizes(run: Run, sizes: size_groups.Sweeps) -> Iterator[Drawing]:

@@ -9,7 +9,7 @@ from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.format.cells import Cell
 from ztransport_bench.report.format.words import PLUS, Grid, Heading
 from ztransport_bench.report.tables import workload_tables
-from ztransport_bench.stats import scene_names
+from ztransport_bench.stats import break_even, scene_names
 from ztransport_bench.stats import statistics as st
 from ztransport_bench.stats.intervals import TIE_SHARE
 from ztransport_bench.stats.statistics import Scene
@@ -17,6 +17,7 @@ from ztransport_bench.stats.sweep import EVERY_HOP, FIRST_HOP, Sweep, paired, ta
 
 GROUP_TITLES = {EVERY_HOP: "Every hop encrypted", FIRST_HOP: "First hop only"}
 UNSURE = "unsure"
+_CPU = "CPU µs"
 _VARIANTS_MAX = 9
 """With the titles of two groups, this many rows leave room for the advice on one screen."""
 _LATENCY_TITLES = {st.P50: "median", st.P90: "p90", st.P99: "p99"}
@@ -66,6 +67,8 @@ def by_variant(sweep: Sweep, closed: Sequence[Scene]) -> Table:
     columns = columns_of(sweep, closed)
     variants = rows_of(sweep, columns)
     texts, all_cells = _texts_by_heading(sweep, columns, variants, always_ready)
+    if new := _new_connection_texts(sweep, variants):
+        texts.append((Heading.of("with the proxy", f"{_CPU}, new connection"), new))
     if memory := memory_texts(sweep, variants):
         texts.append((Heading.of("MiB", "memory"), memory))
     remark = " ".join(_remarks(sweep, columns, variants))
@@ -80,7 +83,23 @@ def brief(sweep: Sweep, is_ready: IsReady = always_ready, wanted: Sequence[str] 
         variants.remove(st.CONTROL_1)
     variants = most_relevant(sweep, variants, [*wanted, st.CONTROL_1])
     texts, all_cells = _texts_by_heading(sweep, columns, variants, is_ready)
+    scene = sweep.stated
+    if scene and is_ready(scene) and (new := _new_connection_texts(sweep, variants)):
+        # A terminal has no space for the proxies' share as well.
+        kept = [cells.text(cells.cell_of(scene, name, st.SERVER_CPU), "") for name in variants]
+        texts = [column for column in texts if not column[0].choice.startswith(_CPU)]
+        texts.append((Heading.of("kept conn.", f"{_CPU}, with proxy"), kept))
+        texts.append((Heading.of("new conn.", f"{_CPU}, with proxy"), new))
     return Table(_grid(sweep, variants, texts), "", all_cells)
+
+
+def _new_connection_texts(sweep: Sweep, variants: Sequence[str]) -> list[str]:
+    """Format the CPU time of a request on a new connection; empty if no variant has one."""
+    scene = sweep.stated
+    if scene is None:
+        return []
+    figures = [break_even.new_connection_us(sweep, scene, variant) for variant in variants]
+    return [cells.text(Cell(figure), "") for figure in figures] if any(figures) else []
 
 
 def _control_differs(columns: Sequence[Column]) -> bool:
@@ -127,13 +146,13 @@ def _cpu_texts(sweep: Sweep, variants: Sequence[str], column_cells: Sequence[Cel
     sums = [cells.split_text(cell, "").partition(f" {PLUS}") for cell in column_cells]
     servers = [server for server, _, _ in sums]
     if not any(cell.shares for cell in column_cells):
-        return [(Heading.of(unit, "CPU µs"), servers)]
+        return [(Heading.of(unit, _CPU), servers)]
     figures = [proxy.removesuffix(f" {cells.MARK}") for _, _, proxy in sums]
     width = max(map(len, figures))
     proxies = []
     for (_, _, proxy), figure in zip(sums, figures, strict=True):
         proxies.append(proxy and f"{PLUS}{' ' * (width - len(figure))}{proxy}")
-    group = f"CPU µs {unit}"
+    group = f"{_CPU} {unit}"
     title = f"{PLUS}proxies" if sweep.mesh in variants else f"{PLUS}proxy"
     return [(Heading.of(server_name(sweep), group), servers), (Heading.of(title, group), proxies)]
 

@@ -45,6 +45,7 @@ def line(summary: Summary) -> str:
         _describe_quota(environments),
         " + ".join(dict.fromkeys(map(processor, environments))),
         CIPHERS.get(_cipher_suite(manifest)),
+        _unusual_key(manifest),
         "profile-guided build" if is_guided(summary) else "",
         coverage.machine(summary),
     ]
@@ -73,6 +74,8 @@ def setting(summary: Summary) -> Iterator[str]:
     cipher = CIPHERS.get(_cipher_suite(manifest))
     if cipher and cipher != "AES-GCM" and not scenario.program:  # That has `tls_parameters`.
         yield f"The cipher was {cipher}."
+    if (key := _unusual_key(manifest)) and not scenario.program:
+        yield f"The certificate's key was {key}."
 
 
 def brief_setting(summary: Summary, sweep: Sweep, scenes: Sequence[Scene]) -> list[str]:
@@ -97,14 +100,26 @@ def brief_setting(summary: Summary, sweep: Sweep, scenes: Sequence[Scene]) -> li
 
 
 def tls_parameters(manifest: Record) -> str:
-    """Name the cipher and the key exchange that all variants used; empty if none had TLS."""
+    """Name the cipher, key exchange and key that all variants used; empty if none had TLS."""
     cipher = CIPHERS.get(_cipher_suite(manifest))
     if not cipher:
         return ""
     names = [cipher.replace("AES-GCM", "AES-128").removesuffix("-GCM")]
     if group := manifest["negotiated"].get("group"):
         names.append(GROUP_TITLES.get(group, group))
+    if key := _key_title(manifest):
+        names.append(f"an {key} certificate")
     return f"All TLS is 1.3, with {words.listed(names)}."
+
+
+def _key_title(manifest: Record) -> str:
+    """Name the certificate's key; empty if the record lacks it."""
+    key: str = manifest.get("tls", {}).get("certificate", {}).get("key", "")
+    return key.replace("secp256r1", "P-256")
+
+
+def _unusual_key(manifest: Record) -> str:
+    return _key_title(manifest) if scenario_of(manifest).key_type else ""
 
 
 def exposure(summary: Summary, sweep: Sweep) -> Iterator[str]:

@@ -115,6 +115,8 @@ def _saving(evidence: Evidence, scene: Scene, chosen: str, subject: str) -> str:
 
 def _under_load(evidence: Evidence, scene: Scene, clause: str) -> str:
     """Make a sentence of a clause. It names its load, unless that is the rate asked about."""
+    if evidence.break_evens:
+        clause = f"on kept connections, {clause}"
     if scene.rate and scene.rate == evidence.rate:
         return f"{words.capitalised(clause)}."
     if scene.rate:

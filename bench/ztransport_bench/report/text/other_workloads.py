@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from ztransport_bench.plan.variants import GATEWAY_TLS
 from ztransport_bench.report.format import cells, words
 from ztransport_bench.report.selection import PHRASES
 from ztransport_bench.report.text import cpu_costs, recommendation_text
@@ -15,8 +16,10 @@ from ztransport_bench.stats.sweep import (
     CLUSTER_DEEP,
     CLUSTER_LARGE,
     CLUSTER_REPLICATED,
+    CONNECT,
     Sweep,
     paired,
+    sweep_of,
 )
 from ztransport_bench.verdict.judged import Judged
 
@@ -60,7 +63,34 @@ def sentences(summary: Summary, judged: Judged) -> list[str]:
     if won_phrases:
         subject = "Both choices also win" if len(chosen) > 1 else "That choice also wins"
         texts.append(f"{subject} {words.listed(won_phrases)}.")
-    return [*texts, *doubts]
+    return [*texts, *doubts, *_with_new_connections(summary, judged)]
+
+
+def _with_new_connections(summary: Summary, judged: Judged) -> Iterator[str]:
+    """Say whether the choice for the first hop also wins if each request has a new connection.
+
+    That workload has no gateway, so TLS in its one server stands for TLS in the gateway.
+    """
+    sweep = judged.evidence.sweep
+    scene = sweep_of(summary, CONNECT).closed
+    if scene is None or len(judged.first_hop) != 1:
+        return
+    (chosen,) = judged.first_hop
+    rival = cpu_costs.rival_of(sweep, chosen)
+    if rival is None:
+        return
+    by_stand_in = {st.TLS if name == GATEWAY_TLS else name: name for name in (chosen, rival)}
+    if not all(map(scene.of, by_stand_in)):
+        return
+    stand_in = _winner(scene, *by_stand_in)
+    phrase = "with a new connection for each request"
+    mark = " (rough)" if scene.has_rough_cpu else ""
+    if stand_in is None:
+        yield f"On the first hop, no variant clearly wins {phrase}{mark}."
+        return
+    winner = by_stand_in[stand_in]
+    wins = "also wins" if winner == chosen else "wins instead"
+    yield f"{words.capitalised(words.named(winner))} {wins} {phrase}{mark}."
 
 
 def _chosen_variants(advised: tuple[str, ...], first_hop: tuple[str, ...]) -> list[str]:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from ztransport_bench.plan.variants import GATEWAY_TLS
 from ztransport_bench.report.format import words
 from ztransport_bench.report.text import (
+    break_even_text,
     capacity_text,
     cpu_costs,
     miss_notes,
@@ -155,7 +156,8 @@ def _choice_sentences(judged: Judged) -> Iterator[str]:
     sweep = evidence.sweep
     tested = _most_tested(judged)
     stated_rate = sweep.stated.rate if sweep.stated else None
-    is_the_advice = advised(judged) == (tested,)
+    is_qualified = break_even_text.qualifies(judged)
+    is_the_advice = advised(judged) == (tested,) and not is_qualified
     has_met_budget = bool(sweep.budget_s and judged.sustained_rate)
     yield verdict(judged)
     if evidence.rate != (stated_rate or 0):
@@ -163,7 +165,8 @@ def _choice_sentences(judged: Judged) -> Iterator[str]:
     if has_met_budget:
         subject = "Its" if is_the_advice else f"With {words.way(tested, sweep.tls_owner)}, the"
         yield f"{subject} p99 stays within {words.duration(1e6 * (sweep.budget_s or 0))}."
-    yield from _cost_sentences(judged, follows_verdict=is_the_advice or not has_met_budget)
+    follows_verdict = is_the_advice or not (has_met_budget or is_qualified)
+    yield from _cost_sentences(judged, follows_verdict=follows_verdict)
 
 
 def _most_tested(judged: Judged) -> str:
@@ -197,6 +200,10 @@ def advised(judged: Judged) -> tuple[str, ...]:
 
 def verdict(judged: Judged) -> str:
     """Name the variants to use, of which there must be one."""
+    return break_even_text.with_break_evens(_verdict_on_measured_load(judged), judged)
+
+
+def _verdict_on_measured_load(judged: Judged) -> str:
     evidence = judged.evidence
     sweep = evidence.sweep
     variants = advised(judged)

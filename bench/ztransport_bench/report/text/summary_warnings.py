@@ -9,6 +9,7 @@ from ztransport_bench.report.format import words
 from ztransport_bench.report.tables import workload_tables
 from ztransport_bench.report.text import size_tables
 from ztransport_bench.stats import metrics, scene_names, size_groups, terms
+from ztransport_bench.stats.break_even import is_served
 from ztransport_bench.stats.statistics import Costs, Scene, Summary
 from ztransport_bench.stats.sweep import main_sweep
 
@@ -54,7 +55,18 @@ def losses(summary: Summary, watched: Sequence[Scene]) -> list[str]:
         for scene in _all_scenes(summary) if outcome == "failed" else watched:
             if text := _lost_by_variant(scene, outcome):
                 counts.append((title, scene, text))
-    return [*_merged_sentences(summary, counts), *_statuses(watched)]
+    return [*_merged_sentences(summary, counts), *_statuses(watched), *_on_new_connections(summary)]
+
+
+def _on_new_connections(summary: Summary) -> Iterator[str]:
+    """Name the variants that failed in the windows of the break-even."""
+    failed = [window.variant for window in summary.new_connections if not is_served(window)]
+    if failed:
+        names = [words.named(name, summary.scenario.tls_owner) for name in dict.fromkeys(failed)]
+        yield (
+            f"Requests on new connections failed with {words.listed(names)}, so the break-even "
+            "leaves out those blocks."
+        )
 
 
 def no_loss(summary: Summary, watched: Sequence[Scene]) -> str:

@@ -107,6 +107,10 @@ def _load(result: Result) -> str:
     return text.removeprefix(f"{sweep.program}, ")
 
 
+def _every(requests: int) -> str:
+    return "each request" if requests == 1 else f"every {requests:,} requests"
+
+
 def _http_load(result: Result) -> str:
     work = result.summary.scenario.custom
     request = work["method"]
@@ -116,6 +120,8 @@ def _http_load(result: Result) -> str:
         request += f" with {shown_size(work['payload_bytes'])}"
     if work["pattern"] == "connect":
         return f"Each new HTTP/1.1 connection sends {request}"
+    if requests := work.get("requests_per_connection"):
+        request += f", with a new connection for {_every(requests)}"
     if work["connections"] > 1:
         return f"{work['connections']:,} HTTP/1.1 connections send {request}"
     if work["window"] > 1:
