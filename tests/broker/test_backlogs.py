@@ -13,6 +13,7 @@ from ztransport.broker import _backlogs
 from ztransport.metrics import Collector
 from ztransport.topics import Topics, _commits
 from ztransport.topics._stores.sqlite import SqliteStore
+from ztransport.topics._stores.writer import Writer
 
 
 @pytest.fixture
@@ -70,7 +71,7 @@ async def test_after_a_slow_read_the_broker_answers_during_the_next(topics, monk
 
 
 async def test_a_stalled_disk_refuses_messages_beyond_a_bound(topics, monkeypatch):
-    commit, may_end = SqliteStore._commit, threading.Event()
+    commit, may_end = Writer.commit, threading.Event()
 
     def stalling_commit(*arguments):
         may_end.wait(HANG_SECONDS)
@@ -79,7 +80,7 @@ async def test_a_stalled_disk_refuses_messages_beyond_a_bound(topics, monkeypatc
     monkeypatch.setattr(_commits, "_STALL_SECONDS", 0)
     monkeypatch.setattr(_commits, "_STALLED_BYTES_MAX", 2 << 20)
     async with roles.served(topics) as (_, peer):
-        monkeypatch.setattr(SqliteStore, "_commit", stalling_commit)
+        monkeypatch.setattr(Writer, "commit", stalling_commit)
         queue = partition(topics, 0)
         queue.append([b"first"])
         await until(lambda: not queue._log.messages.pending)

@@ -53,7 +53,7 @@ def test_git_ignores_a_store_and_nothing_else(tmp_path, directory, staged):
 
 def test_a_directory_that_begins_with_a_tilde_is_refused(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(zt.ConfigurationError, match=r"whole path.*\./~/queue"):
+    with pytest.raises(zt.ConfigurationError, match=r"whole path.*write /.*/~/queue"):
         Topics("~/queue")
     assert not [*tmp_path.iterdir()]
 

@@ -2,9 +2,9 @@
 
 import math
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 
@@ -25,41 +25,41 @@ _BURST_GAP_SECONDS: Final = 25e-6  # Messages that follow this closely have arri
 _STALL_SECONDS: Final = 1.0
 _STALLED_BYTES_MAX: Final = 32 << 20
 
+_pack_offset: Final = wire.OFFSET.pack
+
 
 class Commit:
     """One transaction, and the publishers that wait for it."""
+
+    error: zt.Error | None = None
+    _is_finished = False
+    _finished: trio.Event | None = None  # Most commits only answer requests, and need no event.
 
     def __init__(self) -> None:
         self.logs: list[Log] = []
         """The partitions that have messages in it."""
         self.replies: list[tuple[zt.Reply, int]] = []
         """The requests that it answers, each with its message's offset."""
-        self.error: zt.Error | None = None
-        self._done = trio.Event()
 
     async def wait(self) -> zt.Error | None:
         """Wait until the transaction has ended, and return its error, if any."""
-        if not self._done.is_set():
-            await self._done.wait()
+        if not self._is_finished:
+            if self._finished is None:
+                self._finished = trio.Event()
+            await self._finished.wait()
         return self.error
 
     def finish(self, error: zt.Error | None = None) -> None:
         self.error = error
-        pack = wire.OFFSET.pack
+        self._is_finished = True
         for reply, offset in self.replies:
             if error is None:
-                reply.send(pack(offset))
+                reply.send(_pack_offset(offset))
             else:
                 reply.fault(error)
         self.replies.clear()
-        self._done.set()
-
-
-class _Transaction(NamedTuple):
-    commit: Commit
-    batches: list[tuple[Log, Batch]]
-    changes: Changes | None
-    write: Callable[[], None]
+        if self._finished is not None:
+            self._finished.set()
 
 
 class Commits:
@@ -73,6 +73,7 @@ class Commits:
         self,
         store: Store,
         clock: Clock,
+        logs: Mapping[int, Log],
         serial: int,
         describe: Callable[[int], StoreRecord],
         on_rollback: Callable[[Log], object],
@@ -80,12 +81,17 @@ class Commits:
         self._store = store
         self._is_durable = store.is_durable
         self._now = clock.now
+        self._logs = logs
         self._describe = describe
         self._on_rollback = on_rollback
         self.next = Commit()
         """It takes what is accepted now."""
         self._previous = Commit()
-        self._running_since: float | None = None
+        """The transaction that runs, or has run last."""
+        self._running_since = math.inf
+        self._batches: list[Batch] = []
+        self._changes: Changes | None = None
+        """What the running transaction writes besides `_batches`."""
         self._changed: dict[int, Log] = {}
         """The partitions whose changes the next transaction writes, by their ids."""
         self._saving: dict[int, Log] = {}
@@ -95,29 +101,25 @@ class Commits:
         self.next_serial = serial + 1
         self.stored_serial = serial
         self.seconds = 0.0
-        self._watchers: dict[Log, set[Watcher]] = {}
+        self._watchers: dict[int, list[Watcher]] = {}
         self._due: Notifier | None = None
         """It wakes `serve`. Without it, each change is written at once."""
         self._is_due = False
         self._lone_from = math.inf if store.is_durable else -math.inf
         """From this time on, a message is committed at once: never on disk, or during a burst."""
 
-    @property
-    def is_served(self) -> bool:
-        return self._due is not None
-
     def set_notifier(self, due: Notifier | None) -> None:
         self._due = due
 
     def watch(self, log: Log, watcher: Watcher) -> None:
         """Have a function called with each batch of a partition, once that is stored."""
-        self._watchers.setdefault(log, set()).add(watcher)
+        self._watchers[log.id] = [*self._watchers.get(log.id, ()), watcher]
 
     def unwatch(self, log: Log, watcher: Watcher) -> None:
-        if watchers := self._watchers.get(log):
-            watchers.discard(watcher)
-            if not watchers:
-                del self._watchers[log]
+        # The list is replaced, because a watcher may remove itself while it is called.
+        others = [one for one in self._watchers.pop(log.id, ()) if one != watcher]
+        if others:
+            self._watchers[log.id] = others
 
     def submit(self, log: Log) -> None:
         """Have a partition's pending messages stored."""
@@ -159,7 +161,7 @@ class Commits:
 
         Flow control does not bound that: a call that times out returns its credit.
         """
-        if self._running_since is None or time.monotonic() < self._running_since + _STALL_SECONDS:
+        if time.monotonic() < self._running_since + _STALL_SECONDS:
             return False
         logs = {*self._previous.logs, *self.next.logs}
         return sum(log.messages.uncommitted_size for log in logs) > _STALLED_BYTES_MAX
@@ -177,13 +179,13 @@ class Commits:
             self._is_due = True
             self._due.notify()
         elif self._is_durable:
-            transaction = self._begin()
+            write = self._begin()
             try:
-                transaction.write()
+                write()
             except (Refused, StorageError) as cause:
-                self._roll_back(transaction, cause)
+                self._roll_back(cause)
             else:
-                self._confirm(transaction)
+                self._confirm()
         else:
             self._write_to_memory()
 
@@ -211,13 +213,12 @@ class Commits:
                 if not self._is_durable:
                     self._write_burst()
                     continue
-                transaction = self._begin()
                 try:
-                    await thread.run(transaction.write)
+                    await thread.run(self._begin())
                 except (Refused, StorageError) as cause:
-                    self._roll_back(transaction, cause)
+                    self._roll_back(cause)
                 else:
-                    self._confirm(transaction)
+                    self._confirm()
 
     def _write_burst(self) -> None:
         # A single message directly after a lone one begins a burst, and the next ends it.
@@ -228,26 +229,21 @@ class Commits:
 
     def _write_to_memory(self) -> None:
         """Commit at once. That cannot fail and nobody waits for it, so `next` is used again."""
-        batches, changes, write = self._take(self.next.logs)
-        self.next.logs.clear()
+        logs = self.next.logs
+        write = self._take(logs)
+        logs.clear()
         write()
-        if changes is not None:
-            self._note_stored(changes)
-        self._deliver(batches)
+        self._deliver()
 
-    def _take(
-        self, logs: list[Log]
-    ) -> tuple[list[tuple[Log, Batch]], Changes | None, Callable[[], None]]:
-        """Collect messages and changes, and return them with the function that writes them."""
+    def _take(self, logs: list[Log]) -> Callable[[], None]:
+        """Collect messages and changes, and return the function that writes them."""
         now = self._now()
-        batches = []
-        of_logs = []
+        self._batches = []
         for log in logs:
-            for batch in log.messages.take_batches(now):
-                batches.append(batch)
-                of_logs.append((log, batch))
-        changes = self._take_changes() if self._changed or self._must_write_record else None
-        return of_logs, changes, self._store.prepare(batches, changes)
+            self._batches += log.messages.take_batches(now)
+        if self._changed or self._must_write_record:
+            self._changes = self._take_changes()
+        return self._store.prepare(self._batches, self._changes)
 
     def _take_changes(self) -> Changes:
         changes = Changes(self._describe(self.next_serial), [], [])
@@ -262,55 +258,57 @@ class Commits:
                 changes.logs.append(log.take_changes())
         return changes
 
-    def _begin(self) -> _Transaction:
+    def _begin(self) -> Callable[[], None]:
         self._running_since = time.monotonic()
         self._previous = self.next
         self.next = Commit()
-        return _Transaction(self._previous, *self._take(self._previous.logs))
+        return self._take(self._previous.logs)
 
-    def _end(self) -> None:
-        assert self._running_since is not None
+    def _confirm(self) -> None:
         self.seconds += time.monotonic() - self._running_since
-        self._running_since = None
-
-    def _confirm(self, transaction: _Transaction) -> None:
-        self._end()
-        if transaction.changes is not None:
-            self._note_stored(transaction.changes)
-        elif transaction.batches:
+        self._running_since = math.inf
+        if self._batches:
             self._has_unrecorded = True
-        transaction.commit.finish()
-        self._deliver(transaction.batches)
+        self._previous.finish()
+        self._deliver()
 
-    def _note_stored(self, changes: Changes) -> None:
-        self.stored_serial = changes.store.serial
-        self._saving = {}
-        self._has_unrecorded = False
+    def _deliver(self) -> None:
+        if self._changes is not None:
+            self.stored_serial = self._changes.store.serial
+            self._changes = None
+            self._saving = {}
+            self._has_unrecorded = False
+        batches = self._batches
+        self._batches = []
+        for batch in batches:
+            self._logs[batch.partition].messages.confirm(batch)
+            for watcher in self._watchers.get(batch.partition, ()):
+                watcher(batch.messages)
 
-    def _deliver(self, batches: list[tuple[Log, Batch]]) -> None:
-        for log, batch in batches:
-            log.messages.confirm(batch)
-            if log in self._watchers:
-                for watcher in [*self._watchers[log]]:
-                    watcher(batch.messages)
-
-    def _roll_back(self, transaction: _Transaction, cause: Exception) -> None:
-        self._end()
+    def _roll_back(self, cause: Exception) -> None:
+        self.seconds += time.monotonic() - self._running_since
+        self._running_since = math.inf
+        self._batches = []
         # The messages behind the transaction are refused too, to keep their order.
         behind = self.next
         self.next = Commit()
-        transaction.commit.logs.extend(behind.logs)
-        for log in transaction.commit.logs:
+        self._previous.logs.extend(behind.logs)
+        for log in self._previous.logs:
             log.messages.roll_back()
             self._on_rollback(log)
-        if transaction.changes is not None:
-            for changes in transaction.changes.logs:
-                self._saving[changes.record.id].return_changes(changes)
-            self._changed = self._saving | self._changed
-            self._saving = {}
-            self._must_write_record = True
+        if self._changes is not None:
+            self._return_changes(self._changes)
         error: zt.Error = zt.ConnectionLost(FAILED)
         if isinstance(cause, Refused):
             error = zt.Overloaded(f"{refusals.QUEUE_FULL} ({cause})")
-        transaction.commit.finish(error.passed_on())
+        self._previous.finish(error.passed_on())
         behind.finish(error)
+
+    def _return_changes(self, changes: Changes) -> None:
+        """Have the next transaction repeat the changes of one that has failed."""
+        for of_log in changes.logs:
+            self._saving[of_log.record.id].return_changes(of_log)
+        self._changed = self._saving | self._changed
+        self._changes = None
+        self._saving = {}
+        self._must_write_record = True

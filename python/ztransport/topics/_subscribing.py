@@ -116,7 +116,8 @@ class Subscribing:
         name, must_be_stored, replayed = self.enrol(log, key, request)
         was_whole = name.is_whole
         cursor = log.subscribers.open(name, request.position, request.is_whole, self._now())
-        self._hold_again(log, name)
+        if name.standing is Standing.GIVEN_UP:
+            self._hold_again(log, name)
         self._commits.save(log)
         must_be_stored |= name.is_whole != was_whole
         return Opening(cursor, name.skipped_at, must_be_stored, replayed)
@@ -207,12 +208,13 @@ class Subscribing:
 
     def acknowledge(self, log: Log, cursor: Cursor, offset: int) -> None:
         """Record that a stream's subscriber has processed all messages before ``offset``."""
-        if name := log.subscribers.acknowledge(cursor, offset, self._now()):
+        name = log.subscribers.acknowledge(cursor, offset, self._now())
+        if name is not None and name.standing is Standing.GIVEN_UP:
             self._hold_again(log, name)
 
     def _hold_again(self, log: Log, name: Name) -> None:
         """Let messages wait for a name that has returned, once its backlog is within the limits."""
-        if name.standing is Standing.GIVEN_UP and self._queue_limits.permit_hold(log, name):
+        if self._queue_limits.permit_hold(log, name):
             log.subscribers.hold(name)
             self._commits.save(log)
 

@@ -62,7 +62,9 @@ class Table:
         """The partitions of the open topics, by their ids."""
         self.closed = Closed(contents.closed_topics, contents.closed_totals, store.overhead)
         self.history = History(store)
-        self.commits = Commits(store, self.clock, record.serial, self._record, self._measure)
+        self.commits = Commits(
+            store, self.clock, self.logs, record.serial, self._record, self._measure
+        )
         self.timers = Timers(self.topics, self.clock, self.history, self.commits)
         self.budget = Budget(self.topics, rules, store, self.history, self.commits, self.timers)
         self.subscribing = Subscribing(

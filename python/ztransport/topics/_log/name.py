@@ -97,14 +97,13 @@ class Name:
     def advance(self, offset: int) -> None:
         self.offset = max(self.offset, offset)
 
-    def confirm_start(self, reported: int | None) -> None:
-        """Record that a stream has got its first message, which may have ``reported`` a loss."""
-        self.skipped_at = None
-        if reported is not None:
-            self.reported = reported
+    def confirm_loss(self, end: int) -> None:
+        """Record that the subscriber has learnt of its loss before ``end``."""
+        self.reported = end
 
-    def note_activity(self, now: float) -> None:
+    def note_progress(self, now: float) -> None:
         self.acknowledged_at = now
+        self.skipped_at = None
 
     def move(self, offset: int) -> None:
         """Set the offset at an operator's word, and forget what the earlier one implied."""

@@ -203,18 +203,18 @@ class Subscribers:
         A stream's first call also confirms that it has reported its loss.
         """
         start = cursor.offset
-        reported = start if cursor.lost else None
+        has_lost = cursor.lost > 0
         cursor.advance(offset)
-        name = self.names.get(cursor.name or "")
-        if name is None:
+        if cursor.name is None or (name := self.names.get(cursor.name)) is None:
             return None
-        name.confirm_start(reported)
-        if reported is not None:  # Damaged messages can be ahead of all that anybody has read.
-            self._advance(name, min(start, name.offset), start)
         self.changed.add(name.key)
+        if has_lost:
+            name.confirm_loss(start)
+            self._advance(name, name.offset, start)  # Nobody may have read a damaged message.
         if offset <= start:
+            name.note_skipped(None)
             return None
-        name.note_activity(now)
+        name.note_progress(now)
         if offset > self.consumed:
             self.consumed_at = now
         self._advance(name, start, offset)

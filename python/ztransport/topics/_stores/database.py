@@ -11,7 +11,7 @@ from ztransport.topics._records import Changes, StoreRecord
 from ztransport.topics._rules import Rules
 from ztransport.topics._stores import migration, rows
 from ztransport.topics._stores.directory import DATABASE, Directory
-from ztransport.topics._stores.protocol import StorageError
+from ztransport.topics._stores.protocol import Failure, StorageError
 
 PAGE_BYTES: Final = 16 << 10
 WAL_BYTES: Final = 32 << 20
@@ -32,6 +32,7 @@ class Database:
     """The connections to a store. Raises `ConfigurationError` if it cannot be opened."""
 
     def __init__(self, path: Path, rules: Rules) -> None:
+        self.failure = Failure()
         try:
             with ExitStack() as opened:
                 self._open(path, rules, opened)
@@ -51,6 +52,11 @@ class Database:
         except sqlite3.DatabaseError as error:
             text = f"{path / DATABASE} is not a broker's store, or is cut short ({error})"
             raise zt.ConfigurationError(f"{text}: {RESTORE}") from None
+
+    def fail(self, cause: object) -> StorageError:
+        """Report that the store has failed, and return the error to raise."""
+        remedy = f"check the disk and start again, or {RESTORE}"
+        return self.failure.report(f"{self.directory.database} has failed: {cause}: {remedy}")
 
     def _open(self, path: Path, rules: Rules, opened: ExitStack) -> None:
         self.directory = Directory(path, opened)
@@ -92,11 +98,11 @@ class Database:
     def _create(self) -> None:
         self.writer.executescript(_LAYOUT)
         identity = f"PRAGMA application_id = {_APPLICATION_ID}"
-        self._write_format([rows.Statement(identity), rows.Statement(rows.BATCHES_TABLE)])
+        self._write_format([(identity, ()), (rows.BATCHES_TABLE, ())])
 
     def _migrate(self, contents: Changes) -> None:
         self._check_serial(contents.store)  # A store that is refused stays as it is.
-        self._write_format([*rows.updates(contents), rows.Statement("DROP TABLE states")])
+        self._write_format([*rows.updates(contents), ("DROP TABLE states", ())])
 
     def _write_format(self, statements: list[rows.Statement]) -> None:
         """Add the tables of records in one transaction, so that a crash leaves no half of it."""

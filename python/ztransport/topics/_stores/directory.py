@@ -25,6 +25,8 @@ class Directory:
         self.database = path / DATABASE
         self._opened = opened
         self._wal = path / _WAL
+        self.has_crashed = self.wal_bytes() > 0
+        """Whether the last broker has left a write-ahead log, which a stop empties."""
         created = [one for one in (path, *path.parents) if not one.exists()]
         path.mkdir(0o700, parents=True, exist_ok=True)
         for one in created:
@@ -32,7 +34,7 @@ class Directory:
         self._lock = self._open(path)
         fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         # SQLite would make the file readable for all.
-        self._database_status = os.fstat(self._open(self.database, os.O_RDWR | os.O_CREAT))
+        self._open(self.database, os.O_RDWR | os.O_CREAT)
         self._make_private()
         self.serial = 0
         """The number in ``checkpoint``, or 0 if there is none."""
@@ -54,7 +56,10 @@ class Directory:
     def adopt(self) -> None:
         """Create the remaining files, once the database is known to be a store and is open."""
         self._checkpoint = self._open(self.path / _CHECKPOINT, os.O_RDWR | os.O_CREAT)
-        self._wal_status = self._wal.stat()
+        # Each commit checks these files, so their paths are encoded only once.
+        self._paths = bytes(self.database), bytes(self._wal)
+        database, wal = map(os.stat, self._paths)
+        self._identity = database.st_dev, database.st_ino, wal.st_ino
         is_shared = any(file.name not in _FILES for file in self.path.iterdir())
         patterns = [f"/{name}" for name in _FILES] if is_shared else ["*"]
         with suppress(OSError):  # The user may have such a file, or the disk may be full.
@@ -73,9 +78,8 @@ class Directory:
 
         SQLite goes on writing to a file that has been deleted or replaced.
         """
-        wal = self._wal.stat()
-        is_same_database = os.path.samestat(self.database.stat(), self._database_status)
-        if not (is_same_database and os.path.samestat(wal, self._wal_status)):
+        database, wal = map(os.stat, self._paths)
+        if (database.st_dev, database.st_ino, wal.st_ino) != self._identity:
             raise OSError("its files were replaced while the broker ran")
         return wal.st_size
 

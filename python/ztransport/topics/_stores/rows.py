@@ -6,7 +6,7 @@ import zlib
 from collections.abc import Iterable, Sequence
 from functools import cache
 from itertools import accumulate, chain, pairwise
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, TypeAlias
 
 from ztransport._broker.wire import OFFSET_BITS, OFFSET_MAX
 from ztransport.topics._records import (
@@ -19,6 +19,10 @@ from ztransport.topics._records import (
     StoreRecord,
     Totals,
 )
+from ztransport.topics._stores.protocol import Damaged
+
+Statement: TypeAlias = tuple[str, Sequence[object]]
+"""An SQL statement and its values."""
 
 FORMAT: Final = 2
 """Raise this, and migrate, with any change that an earlier release would misread or drop."""
@@ -38,6 +42,7 @@ RECORD_TABLES: Final = (
 )
 
 _INSERT: Final = "INSERT OR ROLLBACK INTO batches VALUES {}"
+_INSERT_ONE: Final = _INSERT.format("(?,?,?,?,?,?)")
 _CUT: Final = """DELETE FROM batches WHERE key IN
 (SELECT key FROM (VALUES {}) CROSS JOIN batches WHERE key > column1 AND key <= column2)"""
 _FORGET: Final = "DELETE FROM names WHERE topic = ? AND name = ? AND partition = ?"
@@ -45,11 +50,6 @@ _FORGET: Final = "DELETE FROM names WHERE topic = ? AND name = ? AND partition =
 _ROWS_MAX: Final = 64
 
 _encode: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
-
-
-class Statement(NamedTuple):
-    sql: str
-    values: Sequence[object] = ()
 
 
 class BadRecord(Exception):
@@ -61,26 +61,51 @@ def batch_key(partition: int, offset: int) -> int:
     return partition << OFFSET_BITS | offset
 
 
-def checksum(key: int, total: int, count: int, data: bytes) -> int:
+def _checksum(key: int, total: int, count: int, data: bytes) -> int:
     return zlib.crc32(data, int(key + total + count) & 0xFFFFFFFF)
 
 
-def split(data: bytes, count: int, skipped: int) -> list[bytes]:
-    """Return the messages of a batch's row, without the first ``skipped`` ones."""
-    if count == 1:
-        return [data[4:]]
-    bounds = [*accumulate(struct.unpack_from(f"<{count}I", data), initial=4 * count)]
-    return [data[start:stop] for start, stop in pairwise(bounds[skipped:])]
+def messages(found: Iterable[Any], offset: int, end: int) -> list[bytes]:
+    """Return the messages of consecutive rows from ``offset`` on, up to the first damage.
+
+    Raises `Damaged` if that is at the start. Without any row, the damage reaches up to ``end``.
+    """
+    intact: list[bytes] = []
+    damage_end = end
+    for key, total, count, crc, data in found:
+        batch_end = key & OFFSET_MAX
+        if None in (total, count, data) or _checksum(key, total, count, data) != crc:
+            damage_end = batch_end
+            break
+        skipped = offset - (batch_end - count)
+        if skipped < 0:  # A row is missing.
+            damage_end = batch_end - count
+            break
+        if count == 1:
+            intact.append(data[4:])
+        else:
+            bounds = [*accumulate(struct.unpack_from(f"<{count}I", data), initial=4 * count)]
+            intact += [data[start:stop] for start, stop in pairwise(bounds[skipped:])]
+        offset = batch_end
+    if not intact:
+        raise Damaged(damage_end)
+    return intact
 
 
 def insertions(batches: Iterable[Batch]) -> list[Statement]:
     rows = []
     for batch in batches:
-        count = len(batch.messages)
+        payloads = batch.messages
+        count = len(payloads)
         key = batch_key(batch.partition, batch.end)
-        data = b"".join([struct.pack(f"<{count}I", *map(len, batch.messages)), *batch.messages])
-        crc = checksum(key, batch.total, count, data)
+        if count == 1:
+            data = len(payloads[0]).to_bytes(4, "little") + payloads[0]
+        else:
+            data = b"".join([struct.pack(f"<{count}I", *map(len, payloads)), *payloads])
+        crc = _checksum(key, batch.total, count, data)
         rows.append((key, batch.time, batch.total, count, crc, data))
+    if len(rows) == 1:  # This is most commits of a broker that is not busy.
+        return [(_INSERT_ONE, rows[0])]
     return _statements(_INSERT, rows)
 
 
@@ -96,11 +121,11 @@ def _deletions(changes: Changes) -> list[Statement]:
     statements = _statements(_CUT, ranges)
     for record in changes.removed:
         values = record.topic.encode(), record.id
-        statements.append(Statement("DELETE FROM names WHERE topic = ? AND partition = ?", values))
+        statements.append(("DELETE FROM names WHERE topic = ? AND partition = ?", values))
     ids = [(record.id,) for record in changes.removed]
     statements += _statements("DELETE FROM partitions WHERE id IN (VALUES {})", ids)
     for log in changes.logs:
-        statements += [Statement(_FORGET, _name_key(log.record, key)) for key in log.forgotten]
+        statements += [(_FORGET, _name_key(log.record, key)) for key in log.forgotten]
     return statements
 
 
@@ -114,7 +139,7 @@ def _replacements(changes: Changes) -> list[Statement]:
     return [
         *_statements("REPLACE INTO names VALUES {}", names),
         *_statements("REPLACE INTO partitions VALUES {}", partitions),
-        Statement("REPLACE INTO store VALUES (0, ?, ?)", _sealed(changes.store, 0)),
+        ("REPLACE INTO store VALUES (0, ?, ?)", _sealed(changes.store, 0)),
     ]
 
 
@@ -171,7 +196,7 @@ def _statements(template: str, rows: Sequence[tuple[object, ...]]) -> list[State
     statements = []
     for start in range(0, len(rows), _ROWS_MAX):
         part = rows[start : start + _ROWS_MAX]
-        statements.append(Statement(_sql(template, len(part[0]), len(part)), [*chain(*part)]))
+        statements.append((_sql(template, len(part[0]), len(part)), [*chain(*part)]))
     return statements
 
 

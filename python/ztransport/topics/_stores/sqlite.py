@@ -3,7 +3,6 @@
 import sqlite3
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -21,21 +20,27 @@ from ztransport.topics._records import (
 )
 from ztransport.topics._rules import Rules
 from ztransport.topics._stores import rows
-from ztransport.topics._stores.database import RESTORE, Database
+from ztransport.topics._stores.database import Database
 from ztransport.topics._stores.protocol import (
     READ_BYTES,
     Contents,
-    Damaged,
-    Failure,
-    StorageError,
 )
 from ztransport.topics._stores.rows import batch_key
-from ztransport.topics._stores.writer import Transaction, Writer
+from ztransport.topics._stores.writer import Writer
+
+_READ_MESSAGES: Final = 1_024
 
 # Adding 0 and casting make a damaged value fail its checksum, whatever its type has become.
 _RANGE: Final = "FROM batches WHERE key > ? AND key <= ? ORDER BY key"
 _HEADS: Final = f"SELECT key & {OFFSET_MAX}, time + 0, total + 0 {_RANGE}"
-_READ: Final = f"SELECT key, total + 0, count + 0, crc, CAST(data AS BLOB) {_RANGE}"
+# The query itself finds its last row, because a cursor always loads one row ahead of its reader.
+_READ: Final = """SELECT key, total + 0, count + 0, crc, CAST(data AS BLOB) FROM batches
+WHERE key > :first AND key <= ifnull((
+    SELECT key FROM batches WHERE key > :first AND key <= :last
+    AND (key >= :first + :count OR total >= :size + (
+        SELECT total - length(data) FROM batches WHERE key > :first ORDER BY key LIMIT 1))
+    ORDER BY key LIMIT 1), :last)
+ORDER BY key"""
 _PARTITIONS: Final = "SELECT id, crc, CAST(record AS BLOB) FROM partitions"
 _NAMES: Final = "SELECT partition, crc, CAST(record AS BLOB) FROM names WHERE topic = ?"
 _TOTALS: Final = """count(*), ifnull(sum(messages), 0), ifnull(sum(bytes), 0),
@@ -51,18 +56,16 @@ class SqliteStore:
     overhead = 64
 
     def __init__(self, path: Path, rules: Rules) -> None:
-        self.failure = Failure()
         self._database = Database(path, rules)
+        self.failure = self._database.failure
+        self._fail = self._database.fail
+        self._is_quiet = True
+        """Whether no message has been written since the last `plan_tidying`."""
         self._reader = self._database.reader
         self._writer = Writer(self._database)
 
     def close(self) -> None:
         self._database.close()
-
-    def _fail(self, cause: object) -> StorageError:
-        file = self._database.directory.database
-        remedy = f"check the disk and start again, or {RESTORE}"
-        return self.failure.report(f"{file} has failed: {cause}: {remedy}")
 
     def _select(self, query: str, *values: object) -> list[Any]:
         try:
@@ -130,53 +133,25 @@ class SqliteStore:
     def _read(
         self, connection: sqlite3.Connection, partition: int, offset: int, end: int
     ) -> list[bytes]:
-        keys = batch_key(partition, offset), batch_key(partition, end)
+        bounds = {
+            "first": batch_key(partition, offset),
+            "last": batch_key(partition, end),
+            "count": _READ_MESSAGES,
+            "size": READ_BYTES,
+        }
         try:
-            with closing(connection.execute(_READ, keys)) as found:
-                return self._messages(found, offset, end)
+            found = connection.execute(_READ, bounds).fetchall()
         except sqlite3.Error as error:
             raise self._fail(error) from error
-
-    def _messages(self, found: sqlite3.Cursor, offset: int, end: int) -> list[bytes]:
-        """Return the messages up to the first damage. Raises `Damaged` if that is at the start."""
-        messages: list[bytes] = []
-        size = 0
-        damage_end = end
-        for key, total, count, crc, data in found:
-            batch_end = key & OFFSET_MAX
-            if None in (total, count, data) or rows.checksum(key, total, count, data) != crc:
-                damage_end = batch_end
-                break
-            batch_begin = batch_end - count
-            if batch_begin > offset:  # A row is missing.
-                damage_end = batch_begin
-                break
-            messages += rows.split(data, count, offset - batch_begin)
-            offset = batch_end
-            size += len(data) + self.overhead * count
-            if size >= READ_BYTES:
-                break
-        if not messages:
-            raise Damaged(damage_end)
-        return messages
+        return rows.messages(found, offset, end)
 
     def prepare(self, batches: list[Batch], changes: Changes | None) -> Callable[[], None]:
-        statements = rows.insertions(batches)
-        if changes is None:
-            return partial(self._commit, Transaction(statements, None, bool(batches), False))
         # The deletions come first, so that the messages can use their pages.
-        statements = rows.updates(changes) + statements
-        has_deletions = bool(changes.removed) or any(log.has_cut for log in changes.logs)
-        transaction = Transaction(statements, changes.store.serial, bool(batches), has_deletions)
-        return partial(self._commit, transaction)
-
-    def _commit(self, transaction: Transaction) -> None:
-        if self.failure.error is not None:  # After a failed sync, a later one proves nothing.
-            raise self.failure.error
-        try:
-            self._writer.commit(transaction)
-        except (sqlite3.Error, OSError) as error:
-            raise self._fail(error) from error
+        statements = [] if changes is None else rows.updates(changes)
+        if batches:
+            statements += rows.insertions(batches)
+            self._is_quiet = False
+        return partial(self._writer.commit, statements, changes)
 
     def space(self) -> float:
         ((unused_pages, _),) = self._select(_PAGES)
@@ -187,7 +162,9 @@ class SqliteStore:
 
     def plan_tidying(self) -> bool:
         ((unused_pages, pages),) = self._select(_PAGES)
+        is_quiet = self._is_quiet
+        self._is_quiet = True
         try:
-            return self._writer.plan_tidying(unused_pages, pages)
+            return self._writer.plan_tidying(unused_pages, pages, is_quiet=is_quiet)
         except OSError as error:
             raise self._fail(error) from error

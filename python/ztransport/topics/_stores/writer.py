@@ -5,11 +5,12 @@ import math
 import os
 import sqlite3
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from ztransport._broker.throttle import REPEAT_SECONDS, Throttle
+from ztransport.topics._records import Changes
 from ztransport.topics._stores.database import PAGE_BYTES, WAL_BYTES, Database, empty_wal
-from ztransport.topics._stores.protocol import Refused
+from ztransport.topics._stores.protocol import Refused, StorageError
 from ztransport.topics._stores.rows import Statement
 
 _RESERVE_BYTES: Final = 64 << 20  # Deleting messages needs space too.
@@ -26,18 +27,12 @@ _PINNED: Final = "the broker's disk is full until a backup or a query of its sto
 _logger = logging.getLogger("ztransport.broker")
 
 
-class Transaction(NamedTuple):
-    statements: list[Statement]
-    serial: int | None
-    """The store's serial number, if the transaction writes records."""
-    has_messages: bool
-    has_deletions: bool
-
-
 class Writer:
     """`commit` runs in one thread at a time, and the other methods on the event loop."""
 
     def __init__(self, database: Database) -> None:
+        self._database = database
+        self._failure = database.failure
         self._connection = database.writer
         self._directory = database.directory
         self._warnings = Throttle(REPEAT_SECONDS)
@@ -47,10 +42,9 @@ class Writer:
         self._wal_bytes = self._directory.wal_bytes()
         self._must_shrink = False
         self._must_empty_wal = False
-        self._has_new_messages = False
         self._has_deleted = False
         """Whether this run has left copies of deleted messages in the write-ahead log."""
-        self._seconds_to_erase: float = _ERASE_SECONDS  # A crash may have left some.
+        self._seconds_to_erase = _ERASE_SECONDS if self._directory.has_crashed else math.inf
 
     def _free_bytes(self) -> int:
         disk = os.statvfs(self._directory.path)
@@ -60,53 +54,58 @@ class Writer:
         """Return the bytes that the store can still take."""
         return self._free_bytes() + unused_pages * PAGE_BYTES - self._reserve
 
-    def plan_tidying(self, unused_pages: int, pages: int) -> bool:
+    def plan_tidying(self, unused_pages: int, pages: int, *, is_quiet: bool) -> bool:
         """Decide what the next commit does first, and return whether there is anything."""
         is_sparse = unused_pages > max(pages / 2, 4 * _SHRINK_PAGES)
         self._must_shrink = is_sparse and self._free_bytes() > _RESERVE_BYTES / 4
         self._seconds_to_erase -= 1
-        is_quiet = not self._has_new_messages
         must_erase = self._seconds_to_erase <= 0 or (self._has_deleted and is_quiet)
         self._must_empty_wal = must_erase or self._wal_bytes > self._usual_wal_bytes
-        self._has_new_messages = False
         return self._must_shrink or self._must_empty_wal
 
-    def commit(self, transaction: Transaction) -> None:
-        """Raises `Refused`, or else `sqlite3.Error` or `OSError` if the store has failed."""
+    def commit(self, statements: list[Statement], changes: Changes | None) -> None:
+        """Write ``changes`` and any messages. Raises `Refused` or `StorageError`."""
+        if self._failure.error is not None:  # After a failed sync, a later one proves nothing.
+            raise self._failure.error
         try:
             if self._must_shrink or self._must_empty_wal:
                 self._tidy()
-            if transaction.statements:
-                self._write(transaction)
+            if statements:
+                self._write(statements)
+            if changes is not None:
+                self._note_changes(changes)
         except (sqlite3.Error, OSError) as error:
-            with suppress(sqlite3.Error):
-                self._connection.rollback()
-            code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-            if code == sqlite3.SQLITE_BUSY:
-                raise self._refusal(_LOCKED) from error
-            if code != sqlite3.SQLITE_FULL:
-                raise
-            empty_wal(self._connection, "PASSIVE")  # The next commit can reuse the log's space.
-            raise self._refusal(_FULL) from error
+            raise self._explain(error) from error
 
-    def _write(self, transaction: Transaction) -> None:
+    def _write(self, statements: list[Statement]) -> None:
         if self._wal_bytes > self._usual_wal_bytes and not self._has_room_for_wal():
             raise self._refusal(_PINNED)
         execute = self._connection.execute
-        if len(transaction.statements) == 1:
-            execute(*transaction.statements[0])
+        if len(statements) == 1:
+            execute(*statements[0])
         else:
             execute("BEGIN IMMEDIATE")
-            for statement in transaction.statements:
+            for statement in statements:
                 execute(*statement)
             execute("COMMIT")
         self._wal_bytes = self._directory.check_in_place()
-        self._has_new_messages |= transaction.has_messages
-        if transaction.has_deletions:
+
+    def _note_changes(self, changes: Changes) -> None:
+        self._directory.write_checkpoint(changes.store.serial)
+        if changes.removed or any(log.has_cut for log in changes.logs):
             self._has_deleted = True
             self._seconds_to_erase = min(self._seconds_to_erase, _ERASE_SECONDS)
-        if transaction.serial is not None:
-            self._directory.write_checkpoint(transaction.serial)
+
+    def _explain(self, error: sqlite3.Error | OSError) -> Refused | StorageError:
+        with suppress(sqlite3.Error):
+            self._connection.rollback()
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+        if code == sqlite3.SQLITE_BUSY:
+            return self._refusal(_LOCKED)
+        if code == sqlite3.SQLITE_FULL:
+            empty_wal(self._connection, "PASSIVE")  # The next commit can reuse the log's space.
+            return self._refusal(_FULL)
+        return self._database.fail(error)
 
     def _has_room_for_wal(self) -> bool:
         """Whether the write-ahead log may grow further.
