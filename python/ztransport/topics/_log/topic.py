@@ -37,7 +37,10 @@ class Topic:
         self._used_at = now
 
     def last_use(self) -> float:
-        return max([self._used_at, *(log.messages.stored_at or 0.0 for log in self.logs.values())])
+        last = self._used_at
+        for log in self.logs.values():
+            last = max(last, log.messages.stored_at or 0.0)
+        return last
 
     def active_at(self) -> float:
         """Return when a name was last created, or began or ended a stream."""
