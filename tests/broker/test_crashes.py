@@ -10,7 +10,8 @@ SEED = 0
 
 
 def test_every_confirmed_message_arrives_once_and_in_order(tmp_path):
-    ledger = crashes.run(tmp_path, ["early kill", "gateway kill", "cut", "torn cut"], SEED)
+    faults = ["early kill", "gateway kill", "cut", "torn cut"]
+    ledger = crashes.run(tmp_path, faults, SEED, adds_broker=True)
     assert ledger.received.keys() == {"billing", "mail", "archive"}
     assert not any(ledger.faults().values()), f"seed {SEED}: {ledger.faults()}"
 

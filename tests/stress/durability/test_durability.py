@@ -27,6 +27,16 @@ def test_every_confirmed_message_arrives_once_and_in_order(tmp_path, checks, opt
         checks.exactly(fault, count, 0)
 
 
+@pytest.mark.part("added_broker")
+def test_a_broker_that_is_added_amid_faults_loses_nothing(tmp_path, checks, option):
+    for seed in range(option("rounds", 10)):
+        ledger = crashes.run(
+            tmp_path / str(seed), ["kill", "cut", "torn cut"], seed, adds_broker=True
+        )
+        faults = sum(ledger.faults().values())
+        checks.exactly(f"seed {seed}: faults in {len(ledger.confirmed):,} messages", faults, 0)
+
+
 @pytest.mark.part("without_sync")
 def test_the_ledger_shows_losses_if_the_disks_ignore_syncs(tmp_path, checks, option):
     ledger = crashes.run(tmp_path, 4 * ["cut"], option("seed", 0), syncs=False)

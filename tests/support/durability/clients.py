@@ -138,12 +138,12 @@ async def publish_last(brokers):
             await pubsub.publish(peer, TOPIC, LAST, partition=partition, timeout=None)
 
 
-async def subscribe_async(ledger, gateways, name):
+async def subscribe_async(ledger, gateways, name, **options):
     ledger.received[name], left = [], PARTITIONS
     async with (
         zt.open_node(None, node_id=name, **SETTINGS) as node,
         zt.open_group(node, gateways) as group,
-        pubsub.subscribe(group, TOPIC, on_gap=ledger.gaps.append) as orders,
+        pubsub.subscribe(group, TOPIC, on_gap=ledger.gaps.append, **options) as orders,
     ):
         while left:
             left -= ledger.receive(name, await anext(orders))

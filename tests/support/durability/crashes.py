@@ -15,29 +15,34 @@ from ztransport.pubsub import subscribe
 in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
 
 
-def run(folder, faults, seed, *, syncs=True):
+def run(folder, faults, seed, *, syncs=True, adds_broker=False):
     """Play the faults in a random order, and return the ledger.
 
     A fault is "kill", "early kill" (also during the next start), "gateway kill", "cut" (of the
     power), or "torn cut", which keeps some of the unsynced sectors. Without ``syncs``, the disks
-    ignore each sync, and no subscriber reads before the faults are over.
+    ignore each sync, and no subscriber reads before the faults are over. With ``adds_broker``, the
+    gateways learn of the second broker only after the archive has subscribed, amid the first fault.
     """
     choices, ledger = random.Random(seed), clients.Ledger()
     with Site() as site:
-        site.start(folder)
+        site.start(folder, listed=1 if adds_broker else 2)
         try:
-            trio.run(_run, site, ledger, choices.sample(faults, len(faults)), choices, syncs)
+            trio.run(
+                _run, site, ledger, choices.sample(faults, len(faults)), choices, syncs, adds_broker
+            )
         finally:
             ledger.is_over.set()
     return ledger
 
 
-async def _run(site, ledger, faults, choices, syncs):
+async def _run(site, ledger, faults, choices, syncs, adds_broker):
     gateways = [gateway.address for gateway in site.gateways]
     with trio.fail_after(HANG_SECONDS) as step:
         # The archive reads last, so it gets only what the disks have kept.
         async with roles.client(gateways[0], "archive") as peer, subscribe(peer, clients.TOPIC):
             pass
+        if adds_broker:
+            await _add_broker(site, faults.pop(), choices)
         async with trio.open_nursery() as subscribers:
             if syncs:
                 subscribers.start_soon(clients.subscribe_async, ledger, gateways, "billing")
@@ -60,7 +65,19 @@ async def _run(site, ledger, faults, choices, syncs):
                 ledger.is_over.set()
             step.relative_deadline = HANG_SECONDS * (1 + len(faults) / 20)
             await clients.publish_last([broker.address for broker in site.brokers])
-            await clients.subscribe_async(ledger, gateways, "archive")
+            # A broker that took the archive for a new name would now give it nothing.
+            await clients.subscribe_async(ledger, gateways, "archive", start="latest")
+
+
+async def _add_broker(site, fault, choices):
+    """Restart the gateways with both brokers, and disturb the first one's copy of the names."""
+    for gateway in site.gateways:
+        await in_thread(gateway.kill, signal.SIGTERM)
+        gateway.add_option(f"--broker={site.brokers[1].address}")
+    await in_thread(site.gateways[0].start)
+    await trio.sleep(choices.uniform(0, 0.02))
+    await _suffer(site, "kill" if fault == "gateway kill" else fault, choices)
+    await in_thread(site.gateways[1].start)
 
 
 async def _progress(ledger):

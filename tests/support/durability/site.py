@@ -44,6 +44,10 @@ class Server:
         assert line, self.log.read_text()
         return json.loads(line)
 
+    def add_option(self, option):
+        """Give the server a further option from its next start on."""
+        self._options.append(option)
+
     def launch(self):
         options = [*self._options, *PLAINTEXT, f"--listen={self.address}"]
         print(json.dumps(options), file=self._launcher.stdin, flush=True)
@@ -95,11 +99,12 @@ def broker_in(folder, *options):
 class Site(ExitStack):
     """The servers. Leaving the block kills them."""
 
-    def start(self, folder):
+    def start(self, folder, listed=2):
+        """Start the servers. The gateways know only the first ``listed`` brokers."""
         shared = f"--partitions={PARTITIONS}"
         self.brokers = [broker_in(folder / name, shared, f"--node-id={name}") for name in "ab"]
         self._start_all(self.brokers)
-        words = ["gateway", shared, *(f"--broker={one.address}" for one in self.brokers)]
+        words = ["gateway", shared, *(f"--broker={one.address}" for one in self.brokers[:listed])]
         self.gateways = [Server(folder / name, [*words, f"--node-id=to-{name}"]) for name in "ab"]
         self._start_all(self.gateways)
 
