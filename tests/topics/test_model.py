@@ -11,7 +11,8 @@ from ztransport.topics._log.topic import Topic
 pytestmark = pytest.mark.usefixtures("without_logging")
 
 
-@pytest.mark.parametrize("seed", range(40))
+# With 238, a foreign position equals the offset of a name that has unsubscribed.
+@pytest.mark.parametrize("seed", [*range(40), 238])
 def test_the_promise_holds(seed):
     scenario.Scenario(seed).run()
 

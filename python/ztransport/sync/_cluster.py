@@ -94,7 +94,10 @@ class Cluster(Opened[base.Cluster]):
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members present, alive or suspected, by name; this one is among them."""
+        """The members present, alive or suspected, by name; this one is among them.
+
+        The command ``ztransport members`` is no member, neither here nor in `events`.
+        """
         inner = self._inner
         snapshot: tuple[Member, ...] | None = self._loop.read(
             inner.node.engine, inner._roster, "snapshot"

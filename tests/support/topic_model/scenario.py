@@ -384,6 +384,7 @@ class Scenario:
                 debt.is_given_up = not kept.is_held
         assert log.subscribers.consumed <= book.reached
         book.reached = log.subscribers.consumed
+        book.begin = log.messages.begin
 
     def snapshot(self):
         self._stop()

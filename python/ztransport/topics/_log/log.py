@@ -88,7 +88,7 @@ class Log:
 
     def check_position(self, key: str | None, offset: int, stamp: int | None) -> None:
         """Raise `Rejected` for a position that may skip messages, and is not from this log."""
-        name = self.subscribers.names.get(key or "")
+        name = self.subscribers.subscribed(key)
         end = self.messages.end
         if stamp is not None:
             skips_nothing = offset <= self.messages.begin or (name and offset == name.offset)
