@@ -2,6 +2,8 @@
 
 import base64
 import json
+import os
+import socket
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from functools import partial
@@ -13,7 +15,8 @@ import ztransport as zt
 from tests.support import roles
 from tests.support.commands import ztransport
 from tests.support.servers import PLAINTEXT
-from tests.support.waiting import until
+from tests.support.waiting import HANG_SECONDS, until
+from ztransport.cli._topic_admin import Admin
 from ztransport.cli._topic_summary import Subscriber, Topic, summarise, table
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
@@ -261,6 +264,42 @@ async def test_a_partition_that_has_moved_to_another_broker_is_not_mistaken_for_
         assert (done.returncode, "that broker's own address" in done.stderr) == (1, True)
         assert await listed(first.node.address, "orders", "--delete") == {}
         assert await listed(gateway.node.address) == {}
+
+
+async def test_the_list_shows_each_replicas_partitions_and_a_seat_refuses_a_move(monkeypatch):
+    monkeypatch.setattr("ztransport.cli._topic_verbs.SEAT_SECONDS", 0.1)
+    async with roles.broker(Topics(None, partitions=2)) as broker:
+        address = broker.node.address
+        async with (
+            roles.client(address, "billing") as peer,
+            subscribe(peer, "orders", shared=True),
+        ):
+            (billing,) = (await listed(address))["orders"]["subscribers"]
+            done = await topics(address, "orders", "--move=billing", "--at=earliest")
+    assert billing["readers"] == {f"{socket.gethostname()}:{os.getpid()}": [0, 1]}
+    assert (done.returncode, "stop it first" in done.stderr) == (1, True)
+
+
+async def test_a_command_waits_for_a_replica_that_is_about_to_lose_its_seat(monkeypatch):
+    async def forget():
+        results.append(await topics(broker.node.address, "orders", "--forget=billing"))
+
+    async def refresh(admin):
+        looks.append(True)
+        await real_refresh(admin)
+
+    results, looks, real_refresh = [], [], Admin.refresh
+    monkeypatch.setattr(Admin, "refresh", refresh)
+    monkeypatch.setattr("ztransport.cli._topic_verbs.SEAT_SECONDS", HANG_SECONDS)
+    async with (
+        roles.broker() as broker,
+        roles.client(broker.node.address, "billing") as peer,
+        trio.open_nursery() as tasks,
+        subscribe(peer, "orders", shared=True),
+    ):
+        tasks.start_soon(forget)
+        await until(lambda: looks)
+    assert (results[0].returncode, results[0].stderr) == (0, "forgot 'billing' in 1 partition\n")
 
 
 def test_a_replica_without_a_partition_is_listed():

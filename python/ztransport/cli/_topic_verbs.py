@@ -10,7 +10,9 @@ import glob
 import logging
 from collections.abc import Sequence
 from functools import partial
+from typing import Final
 
+import trio
 import typer
 
 from ztransport._base.words import counted
@@ -18,6 +20,11 @@ from ztransport._broker import wire
 from ztransport.cli._terminal import printable
 from ztransport.cli._topic_admin import Admin, Peeked, Row, is_awaited
 from ztransport.cli._topic_places import LATEST, AtName, AtOffset, AtTime, Place
+
+SEAT_SECONDS: Final = 6.0
+"""A replica that has crashed counts as connected for a little less than this."""
+
+_POLL_SECONDS: Final = 0.5
 
 _logger = logging.getLogger("ztransport")
 
@@ -38,6 +45,7 @@ async def peek(admin: Admin, place: Place, count: int) -> list[Peeked]:
 
 async def move(admin: Admin, name: str, place: Place) -> None:
     """Set a name's offset in each of its partitions that has the place."""
+    await _outwait_seats(admin, name)
     entries = _entries(admin, name)
     _refuse_connected(entries)
     rows = _with_place([row for row, _ in entries], place)
@@ -61,6 +69,7 @@ async def move(admin: Admin, name: str, place: Place) -> None:
 
 async def forget(admin: Admin, name: str) -> None:
     """Unsubscribe a name wherever it is not connected."""
+    await _outwait_seats(admin, name)
     entries = _entries(admin, name)
     absent = [row for row, entry in entries if entry["state"] != "connected"]
     if not absent:
@@ -81,6 +90,7 @@ async def drop_unread(admin: Admin) -> None:
 async def purge(admin: Admin, topic: str, *, forgets_names: bool) -> None:
     """Delete all messages. With ``forgets_names``, the subscribers and the topic go too."""
     await _refuse_ambiguous(admin, topic)
+    await _outwait_seats(admin, None)
     entries = [(row, entry) for row in admin.partitions for entry in row["subscribers"]]
     _refuse_connected(entries)
     rows_by_name: dict[str, list[Row]] = {}
@@ -98,6 +108,17 @@ async def purge(admin: Admin, topic: str, *, forgets_names: bool) -> None:
     results = await admin.in_each(rows, admin.drop)
     _report(f"deleted {counted(sum(dropped.deleted for _, dropped in results), 'message')}")
     await _check_purged(admin, [row for row, dropped in results if dropped.kept])
+
+
+async def _outwait_seats(admin: Admin, name: str | None) -> None:
+    """Give the replicas of a name, or of all names, time to lose their seats if they have ended."""
+    deadline = trio.current_time() + SEAT_SECONDS
+    while trio.current_time() < deadline:
+        entries = (entry for row in admin.partitions for entry in row["subscribers"])
+        if not any(entry.get("replicas") for entry in entries if name in (None, entry["name"])):
+            return
+        await trio.sleep(_POLL_SECONDS)
+        await admin.refresh()
 
 
 async def _check_purged(admin: Admin, rows: Sequence[Row]) -> None:
