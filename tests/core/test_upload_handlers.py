@@ -1,6 +1,7 @@
 """The block of a finished upload waits for its handler's end, and raises the handler's error."""
 
 import queue
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -79,6 +80,40 @@ async def test_a_commit_that_fails_after_the_last_acknowledgement_is_raised(
         assert not raised.value.retry_safe
 
 
+@every_backend
+async def test_a_block_waits_for_a_slow_commit_and_logs_that_once(backend, monkeypatch, caplog):
+    async def store(stream):
+        rows = [row async for row in stream]
+        await until(lambda: "for its handler to end" in caplog.text)
+        later = time.monotonic() + 0.05
+        await until(lambda: time.monotonic() > later)
+        fail_to_commit(rows)
+
+    async def shorten_the_wait(stream):
+        await all_acknowledged(stream)
+        monkeypatch.setattr(uploads, "STALL_SECONDS", 0.01)
+
+    async with pair(backend) as (server, peer):
+        server.handle_stream("store", store)
+        with pytest.raises(zt.Rejected, match="commit of 100 rows"):
+            await upload(peer, shorten_the_wait)
+    assert caplog.text.count("the block of the stream 'store' has waited") == 1
+
+
+async def test_the_wait_for_a_handler_can_be_cancelled(monkeypatch, caplog):
+    async def shorten_the_wait(stream):
+        await all_acknowledged(stream)
+        monkeypatch.setattr(uploads, "STALL_SECONDS", 0)
+
+    async with pair(TRIO, drain_timeout=0) as (server, peer):
+        server.handle_stream("store", work_on)
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(upload, peer, shorten_the_wait)
+            await until(lambda: "for its handler to end" in caplog.text)
+            tasks.cancel_scope.cancel()
+        assert server._running_handlers() == 1
+
+
 @pytest.mark.parametrize("is_shown", [False, True])
 async def test_replies_that_the_block_does_not_read_hide_no_failed_commit(is_shown):
     async def store(stream):
@@ -116,13 +151,11 @@ async def test_a_failed_commit_that_the_block_has_read_is_not_raised_again():
         await upload(peer, read)
 
 
-@pytest.mark.parametrize("end", ["timeout", "read", "close"])
-async def test_a_handler_that_works_on_delays_a_block_only_so_long(end, monkeypatch):
+@pytest.mark.parametrize("end", ["read", "close"])
+async def test_a_block_that_has_read_or_closed_waits_for_no_handler(end):
     async def before_exit(stream):
         await all_acknowledged(stream)
-        if end == "timeout":
-            monkeypatch.setattr(uploads, "STALL_SECONDS", 0.01)
-        elif end == "close":
+        if end == "close":
             stream.close()
         else:
             with trio.move_on_after(0.01):

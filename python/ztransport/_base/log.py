@@ -87,6 +87,16 @@ DRAIN_TIMED_OUT: Final = (
     " running threads: give it more time, or pass cancel=False to end only the wait"
 )
 
+DRAIN_EXTENDED: Final = (
+    "%s: the drain goes on, for up to %g s in all, because %d accepted one-way messages remain:"
+    " give a drain_timeout to set another limit"
+)
+
+UPLOAD_AWAITED: Final = (
+    "the block of the stream %r has waited %g s for its handler to end, and waits on: to leave"
+    " sooner, close() the stream in the block. If the handler sends a long response, read it"
+)
+
 _BUILT_IN: Final = tuple(
     f"ztransport.{name}"
     for name in ("broker", "gateway", "cli", "_cluster", "tracing", "_broker", "_core.health")
@@ -186,6 +196,15 @@ class Log:
     def drain_timed_out(self, node: str, seconds: float, handlers: int) -> None:
         """Log that the timeout of a call of `drain` cancels handlers."""
         self._handlers.write(logging.WARNING, (DRAIN_TIMED_OUT, node, seconds, handlers), object())
+
+    def drain_extended(self, node: str, count: int, seconds_max: float) -> None:
+        """Log that a drain outlasts its default timeout, to finish one-way messages."""
+        self._handlers.write(logging.WARNING, (DRAIN_EXTENDED, node, seconds_max, count), object())
+
+    def upload_awaited(self, subject: str, seconds: float) -> None:
+        """Log that the end of an upload's block has waited long for the handler."""
+        parts = UPLOAD_AWAITED, subject, seconds
+        self._peers.write(logging.WARNING, parts, (subject, UPLOAD_AWAITED))
 
     def streams_outlast_drain(self, node: str, seconds: float, streams: int) -> None:
         """Log that a call of `drain` has waited in vain for the program's own streams."""

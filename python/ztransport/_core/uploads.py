@@ -16,8 +16,8 @@ acknowledgements:
 - An error that another task got while the block awaited it, as with `asyncio.gather`, is not raised
   again.
 
-If the wait times out, the handler continues as for a dropped stream. A gRPC server acknowledges all
-messages by ending the call.
+If the wait for the acknowledgements times out, or the block is cancelled, the handler continues as
+for a dropped stream. A gRPC server acknowledges all messages by ending the call.
 """
 
 from __future__ import annotations
@@ -34,7 +34,9 @@ if TYPE_CHECKING:
     from ztransport._ztransport import StreamCore
 
 STALL_SECONDS: Final = 5.0
-"""How long the end of an upload's block waits while the upload makes no progress."""
+"""How long the end of an upload's block waits while the upload makes no progress, and how long
+it waits for the handler before it logs that.
+"""
 
 _UNFINISHED: Final = (
     "the block of the stream {!r} has ended with {} of {} messages unacknowledged, so it is "
@@ -49,8 +51,8 @@ _STALLED: Final = (
 async def confirm(stream: StreamCore, informed_tasks: Container[object]) -> None:
     """Wait until an upload is acknowledged and its handler has ended, and raise its failure.
 
-    It also raises if the acknowledgements stall, or `finish` is missing. A handler that has
-    acknowledged everything may work on for good, so the wait for its end times out silently.
+    It also raises if the acknowledgements stall, or `finish` is missing. The wait for the handler
+    has no limit, because a commit that fails late would otherwise look like a success.
     """
     if not stream._is_finished:
         stream._check_open()
@@ -58,10 +60,19 @@ async def confirm(stream: StreamCore, informed_tasks: Container[object]) -> None
     if base.running().current_task() in informed_tasks or _has_seen_outcome(stream):
         return
     await _wait_acknowledged(stream)
-    if (waiter := stream._settled()) is not None:
-        await base.running().wait_bounded(waiter, STALL_SECONDS, shield=False)
+    await _wait_for_handler(stream)
     if stream._awaits_handler and stream._is_broken_off:
         stream._check_open()
+
+
+async def _wait_for_handler(stream: StreamCore) -> None:
+    waiter = stream._settled()
+    if waiter is None or await base.running().wait_bounded(waiter, STALL_SECONDS, shield=False):
+        return
+    if (streams := stream._dropped_streams) is not None:
+        streams.log.upload_awaited(stream.subject, STALL_SECONDS)
+    if (waiter := stream._settled()) is not None:
+        await waiter
 
 
 async def _wait_acknowledged(stream: StreamCore) -> None:
