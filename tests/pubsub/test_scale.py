@@ -6,7 +6,6 @@ import operator
 import pickle
 import tracemalloc
 from contextlib import AsyncExitStack
-from functools import partial
 
 import pytest
 import trio
@@ -107,11 +106,11 @@ def test_held_positions_of_many_partitions_share_most_of_their_memory():
     finally:
         tracemalloc.stop()
     assert size < len(held) * len(position.data) / 10
-    assert held[0]() == position.data != before()
+    assert b"".join(held[0]) == position.data != b"".join(before)
 
 
 def test_a_lazy_delivery_behaves_like_the_equal_named_tuple():
-    plain, lazy = Delivery(b"tea", 7, b"*12"), LazyDelivery(b"tea", 7, partial(bytes, b"*12"))
+    plain, lazy = Delivery(b"tea", 7, b"*12"), LazyDelivery(b"tea", 7, (0, (b"*", b"12")))
     uses = [
         *(tuple, list, repr, hash, len, copy.copy, copy.deepcopy),
         lambda each: pickle.loads(pickle.dumps(each)),

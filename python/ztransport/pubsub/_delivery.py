@@ -47,8 +47,9 @@ class Delivery(NamedTuple):
 def _delegate(operation: Callable[..., Any]) -> Any:
     """Return a method that applies ``operation`` to the equal `Delivery`."""
 
-    def method(self: LazyDelivery, *arguments: object) -> Any:
-        return operation(Delivery(self.payload, self.offset, self.position), *arguments)
+    def method(self: LazyDelivery, *arguments: object, **keywords: object) -> Any:
+        plain = delivery_class(self.partition)(self.payload, self.offset, self.position)
+        return operation(plain, *arguments, **keywords)
 
     return method
 
@@ -56,8 +57,9 @@ def _delegate(operation: Callable[..., Any]) -> Any:
 class LazyDelivery(Delivery):
     """A `Delivery` of a topic with many partitions, whose position is built only when it is read.
 
-    Its tuple holds a function that returns the position, and it overrides each method of a tuple
-    that would show that function. Its copies are ordinary deliveries.
+    In place of the position, its tuple holds the partition's number and the position's pieces,
+    because hundreds of classes would be slower than one. It overrides each method of a tuple that
+    would show those. Its copies are ordinary deliveries.
     """
 
     __slots__ = ()
@@ -65,9 +67,14 @@ class LazyDelivery(Delivery):
     @property
     def position(self) -> bytes:
         """As `Delivery.position`."""
-        build: Any = tuple.__getitem__(self, 2)
-        position: bytes = build()
-        return position
+        shared: Any = tuple.__getitem__(self, 2)
+        return b"".join(shared[1])
+
+    @property
+    def partition(self) -> int:
+        """As `Delivery.partition`."""
+        shared: Any = tuple.__getitem__(self, 2)
+        return int(shared[0])
 
     __iter__, __getitem__ = _delegate(iter), _delegate(operator.getitem)
     __repr__, __hash__ = _delegate(repr), _delegate(hash)
@@ -79,21 +86,14 @@ class LazyDelivery(Delivery):
     __mul__ = __rmul__ = _delegate(operator.mul)
     __contains__ = _delegate(operator.contains)
     count, index = _delegate(tuple.count), _delegate(tuple.index)
+    _replace = __replace__ = _delegate(Delivery._replace)
     _make = Delivery._make  # type: ignore[assignment]
 
 
 @cache
 def delivery_class(partition: int) -> type[Delivery]:
     """Return the class of a partition's deliveries."""
-    return _subclass(Delivery, partition=partition) if partition else Delivery
-
-
-@cache
-def lazy_delivery_class(partition: int) -> type[Delivery]:
-    """Return the class of a partition's deliveries whose positions are built on demand."""
-    return _subclass(LazyDelivery, partition=partition, _make=delivery_class(partition)._make)
-
-
-def _subclass(base: type[Delivery], **attributes: object) -> type[Delivery]:
-    namespace = {"__slots__": (), "__module__": base.__module__, "__doc__": base.__doc__}
-    return type(base.__name__, (base,), namespace | attributes)
+    if partition == 0:
+        return Delivery
+    namespace = {"__slots__": (), "__module__": Delivery.__module__, "__doc__": Delivery.__doc__}
+    return type(Delivery.__name__, (Delivery,), namespace | {"partition": partition})

@@ -10,8 +10,6 @@ one. A position without the mark means partition 0.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 import ztransport as zt
@@ -35,8 +33,6 @@ COPIED_PARTITIONS_MAX: Final = 128
 
 _PIECE_PARTITIONS: Final = 32
 _PIECE_BYTES: Final = _PIECE_PARTITIONS * POSITION.size
-
-_join: Final = b"".join
 
 
 def is_plain(position: bytes) -> bool:
@@ -75,10 +71,10 @@ class TopicPosition:
             POSITION.pack_into(self.data, start, cursor.next_offset + cursor.stamp, cursor.epoch)
             self._pieces.clear()
 
-    def share(self, number: int) -> Callable[[], bytes]:
-        """Return a function that returns `data` as it is now, after a change of part ``number``.
+    def share(self, number: int) -> tuple[bytes, ...]:
+        """Return the pieces of `data` as it is now, after a change of part ``number``.
 
-        It has one new piece, and shares the others with the results of earlier calls.
+        One piece is new, and the others are shared with the results of earlier calls.
         """
         data, pieces = self.data, self._pieces
         if pieces:
@@ -87,7 +83,7 @@ class TopicPosition:
         else:
             starts = range(len(MARK), len(data), _PIECE_BYTES)
             pieces += [MARK, *(bytes(data[start : start + _PIECE_BYTES]) for start in starts)]
-        return partial(_join, tuple(pieces))
+        return tuple(pieces)
 
 
 async def prepare(source: Source, partition: object, position: object) -> bytes:
