@@ -66,6 +66,16 @@ def test_a_small_change_shows_through_the_machines_drift(tmp_path, cpu_us, verdi
     assert ratio.low < cpu_us / 100 < ratio.high < 1.02 * ratio.low
 
 
+@pytest.mark.parametrize("cpu_us", [80, 100, 120])
+def test_a_server_that_is_still_warming_up_gets_no_verdict(tmp_path, cpu_us):
+    sides = [side(tmp_path / "before", "before", 6), side(tmp_path, "after", 6, cpu_us=cpu_us)]
+    for run in sides:
+        run.manifest["scenario"]["warm_ups"] = {"tls": {"requests": 900, "is_settled": False}}
+    verdict = compared(*sides, 3, ["cpu"]).verdict
+    assert not verdict.startswith(("Faster", "Slower", "No measurable"))
+    assert "had not settled" in verdict
+
+
 @pytest.mark.parametrize(
     ("new", "doubt"),
     [

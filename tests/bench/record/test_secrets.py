@@ -16,6 +16,7 @@ from ztransport_bench.record import MANIFEST, open_run
 from ztransport_bench.report import json_document
 from ztransport_bench.run import manifest, secret_settings
 from ztransport_bench.servers import refusals
+from ztransport_bench.testbed.hosts import Hosts
 
 GIVEN = {
     "command": "serve {port} --password hunter2",
@@ -76,6 +77,17 @@ def test_the_salted_hash_of_an_unfinished_run_matches_only_its_own_secrets(chang
     assert secret.hashed() != stored
     assert secret.matches(stored)
     assert not secret_settings.of(plan(**change)).matches(stored)
+
+
+@pytest.mark.slow
+def test_a_run_resumes_only_with_the_same_query(tmp_path):
+    def planned(**changes):
+        return manifest.planned(plan(variant="plain", **changes), Hosts.local(), None, "run")
+
+    manifest.opened(tmp_path, planned())
+    assert "hunter2" not in (tmp_path / MANIFEST).read_text()
+    assert manifest.can_resume(tmp_path, planned())
+    assert not manifest.can_resume(tmp_path, planned(method="GET /items?page=2&key=other"))
 
 
 def test_the_outputs_of_an_older_record_hide_its_secrets_and_its_file_stays(tmp_path):
