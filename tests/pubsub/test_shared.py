@@ -121,7 +121,8 @@ async def test_a_partition_moves_only_with_its_last_acknowledgement(is_batch):
         held = await anext(old.batches()) if is_batch else [await anext(old), await anext(old)]
         async with shop.replica() as new:
             await shop.fill(1, 1)
-            old.acknowledge(*held[1:])
+            for job in held[1:]:
+                old.acknowledge(job)
             await assert_nothing_comes(new)
             old.acknowledge(held[0])
             assert await process(new, 1) == [(1, len(held))]
