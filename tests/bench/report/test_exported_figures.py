@@ -56,6 +56,8 @@ IN_NO_TABLE = {
     *("overloaded", "server_saturated", "generator_saturated", "rough", "state", "statuses"),
     *("cores", "cpu_us_per_message", "offered", "background_share", "sustained_rate"),
     *("unbroken_seconds", "unbroken_slowest_us"),
+    "new_connection_cpu_us",
+    *(f"break_even_{key}" for key in ("new", "kept", "requests", "low", "high")),
 }
 """The columns that describe a row, or whose figures reports have in no table of a load."""
 IN_JSON = {

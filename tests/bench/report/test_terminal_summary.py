@@ -61,7 +61,7 @@ def text_of(run):
 )
 def test_a_stored_summary_names_the_tls_first_and_fits_with_the_line_of_the_page(path):
     lines = lines_of(open_run(path))
-    assert re.search("ztransport|grpcio|uvicorn|your target", lines[0])
+    assert re.search("ztransport|grpcio|uvicorn|caddy|your target", lines[0])
     assert len(lines) + 1 <= 24
     assert max(map(len, lines)) <= 80
     assert not re.search(r"(at most|up to) [\d,]{3,} %", " ".join(lines))

@@ -14,6 +14,7 @@ from ztransport_bench.plan.settings import Settings
 from ztransport_bench.run import calibration, peak_search
 from ztransport_bench.run.calibration import Calibration, Calibrator
 from ztransport_bench.run.schedule import Schedule
+from ztransport_bench.testbed.session import Outcome
 
 DEFAULT = workloads.profile("quick")
 WORK = profile_of(Settings(size=128)).custom
@@ -88,9 +89,9 @@ def test_the_default_rate_is_lowered_only_for_a_variant_that_works_but_falls_beh
     def measure(asked):
         most, count = slowest if asked.variant.name == "mtls" else 1e6, asked.rate * asked.seconds
         if not most:
-            return SimpleNamespace(measured=None)
+            return Outcome(0, None)
         said = {"completed": count, "seconds": max(asked.seconds, count / most), "errors": {}}
-        return SimpleNamespace(measured=SimpleNamespace(said=said))
+        return Outcome(0, SimpleNamespace(said=said))
 
     profile = DEFAULT.resolved({})
     work = profile.work("connections-64-x1")
@@ -160,7 +161,7 @@ def window_lengths(work, waits_s, mean_s=0.002):
         seconds = asked.seconds + (0 if is_single else next(waits_s))
         count = 10_000 * seconds
         said = {"completed": count, "seconds": seconds, "in_flight_mean": count / seconds * mean_s}
-        return SimpleNamespace(measured=SimpleNamespace(said=said | {"errors": {}}))
+        return Outcome(0, SimpleNamespace(said=said | {"errors": {}}))
 
     profile = replace(QUICK, custom=work).resolved({})
     found = Calibrator(SimpleNamespace(measure=measure), profile, work).calibrate()
@@ -201,7 +202,7 @@ def test_the_probes_for_a_latency_tail_last_20_latencies():
             lengths.add(round(asked.seconds, 3))
         said = {"completed": count * asked.seconds / 0.02, "seconds": asked.seconds}
         said |= {"in_flight_mean": count, "errors": {}}
-        return SimpleNamespace(measured=SimpleNamespace(said=said))
+        return Outcome(0, SimpleNamespace(said=said))
 
     profile = replace(QUICK, custom=work).resolved({})
     found = Calibrator(SimpleNamespace(measure=measure), profile, work).calibrate()
@@ -224,7 +225,7 @@ def test_all_blocks_fit_into_the_run_if_64_clients_queue_for_a_busy_handler(
         seconds = asked.seconds + queue_s
         said = {"completed": seconds / busy_s, "seconds": seconds, "errors": {}}
         said["in_flight_mean"] = asked.work.in_flight
-        return SimpleNamespace(measured=SimpleNamespace(said=said))
+        return Outcome(0, SimpleNamespace(said=said))
 
     found = Calibrator(SimpleNamespace(measure=measure), profile, work).calibrate()
     schedule = Schedule(profile, {work.name: found}, {work.name: [20, 50, 100]}, seed=1)
@@ -242,7 +243,7 @@ def test_one_stalled_probe_of_the_built_in_echo_does_not_raise_its_latency():
 
     def measure(asked):
         said = {"completed": 1e4 * asked.seconds, "seconds": asked.seconds + next(stalls_s)}
-        return SimpleNamespace(measured=SimpleNamespace(said=said | {"errors": {}}))
+        return Outcome(0, SimpleNamespace(said=said | {"errors": {}}))
 
     found = Calibrator(SimpleNamespace(measure=measure), QUICK.resolved({}), WORK).calibrate()
     assert found.latency_s == pytest.approx(1e-4)
@@ -252,7 +253,7 @@ def test_a_probe_whose_only_call_fails_is_repeated_for_longer():
     def measure(asked):
         calls = max(1, int(100 * asked.seconds))
         said = {"completed": calls - 1, "seconds": asked.seconds, "errors": {"INTERNAL": 1}}
-        return SimpleNamespace(measured=SimpleNamespace(said=said))
+        return Outcome(0, SimpleNamespace(said=said))
 
     found = Calibrator(SimpleNamespace(measure=measure), QUICK.resolved({}), WORK).calibrate()
     assert found.latency_s == pytest.approx(0.012)
