@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry
 import ztransport as zt
 from tests.support import roles
 from tests.support.waiting import until
+from ztransport._broker import wire
 from ztransport.metrics import Collector
 from ztransport.pubsub import publish, subscribe
 from ztransport.topics import Topics
@@ -208,3 +209,17 @@ async def test_only_the_hundred_largest_lags_have_a_time_series():
         families = {family.name: family for family in Collector(broker.node).collect()}
     samples = families["ztransport_broker_subscriber_lag"].samples
     assert {sample.labels["subscriber"] for sample in samples} == set(names) - {names[7]}
+
+
+@pytest.mark.parametrize(("is_restored", "first"), [(True, 2), (False, 0)])
+async def test_a_position_of_another_epoch_counts_only_after_a_restore(
+    served, tmp_path, is_restored, first
+):
+    async with served() as (broker, shop):
+        await roles.publish(shop, b"orders", FIVE)
+        await read(broker, "billing", 4)
+    if is_restored:
+        (tmp_path / "store" / "checkpoint").unlink()
+    async with served() as (broker, shop):
+        position = wire.POSITION.pack(2, b"former!!")
+        assert await read(broker, "billing", 1, position=position, on_gap=repr) == [first]

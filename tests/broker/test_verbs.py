@@ -1,14 +1,17 @@
 """The streams of the subject ``topics``. tests/cli has the commands that use them."""
 
 import json
+from contextlib import closing
 
 import pytest
 
 import ztransport as zt
 from tests.support import roles
 from tests.support.partitions import consume, fill
+from tests.support.waiting import until
 from ztransport._broker import wire
 from ztransport.topics import Topics
+from ztransport.topics._topics import table_of
 
 
 async def call(peer, verb, topic=b"t", **metadata):
@@ -72,3 +75,17 @@ async def test_only_a_gateway_itself_may_copy_names(verb, is_direct):
     ):
         with pytest.raises(zt.NotAuthorized, match="only a gateway"):
             await call(peer, verb, b"", **{wire.GATEWAY_KEY: "1", "partition": 0, "brokers": 1})
+
+
+async def test_an_added_brokers_later_partitions_wait_for_the_name_of_a_plain_stream(tmp_path):
+    with closing(Topics(tmp_path)) as topics:
+        consume(topics.partition(b"t", {}), "billing")
+    added = Topics(None, partitions=4)
+    with closing(Topics(tmp_path, partitions=4)) as topics:
+        async with (
+            roles.broker(topics) as first,
+            roles.broker(added, node_id="added") as second,
+            roles.gateway(first.node.address, second.node.address, partitions=4),
+        ):
+            await until(lambda: table_of(added).copy_mark)
+            assert added.partition(b"t", {"partition": b"3"}).absent_count == 1

@@ -13,6 +13,8 @@ from tests.support.partitions import consume, fill
 from ztransport.broker import open_broker
 from ztransport.pubsub import publish
 from ztransport.topics import Topics
+from ztransport.topics._topics import table_of
+from ztransport.topics._upkeep import Upkeep
 
 
 @pytest.mark.slow
@@ -151,3 +153,23 @@ def test_a_buffer_is_copied_and_anything_else_is_refused_before_it_reaches_a_com
     partition.append([buffer])
     buffer[0] = 0
     assert partition.read(0, 9) == [array("H", [1, 1]).tobytes()]
+
+
+async def test_an_empty_topic_is_removed_unless_it_is_live(opened):
+    topics = opened(retention=0, live=["prices"])
+    for name in b"prices", b"orders":
+        with topics.using(name, {}) as partition:
+            partition.append([b"tea"])
+            consume(partition, "once", leaves=True)
+    upkeep = Upkeep(table_of(topics))
+    for _ in range(60):
+        await upkeep.run()
+    assert [(one._log.topic, one.begin, one.end) for one in topics] == [(b"prices", 1, 1)]
+
+
+def test_a_foreign_position_is_refused_where_a_name_has_unsubscribed(opened):
+    partition = opened(retention=3_600).partition(b"t", {})
+    fill(partition, count=2)
+    consume(partition, "billing", leaves=True)
+    with pytest.raises(zt.Rejected, match="not from partition 0"):
+        partition._log.check_position("billing", 2, stamp=7)

@@ -5,30 +5,34 @@ from typing import Final
 
 import ztransport as zt
 from ztransport._broker import refusals, wire
-from ztransport.topics._clock import Clock
 from ztransport.topics._log.log import Log
 from ztransport.topics._log.stamps import BLANK
 from ztransport.topics._subscribing import Request
+from ztransport.topics._table import Table
 
 _WHOLE: Final = {b"1": True, b"0": False}
 
 
 def request_of(
-    metadata: Mapping[str, bytes], epoch: bytes, clock: Clock, log: Log, name: str
+    metadata: Mapping[str, bytes], epoch: bytes, table: Table, log: Log, name: str
 ) -> Request:
     """Raises `Rejected` for an invalid position or start, and `Overloaded` if it is too early."""
     key = None if wire.VIEW_KEY in metadata else name
-    position = _position(metadata, epoch, log, key)
+    is_whole = _WHOLE.get(metadata.get(wire.WHOLE_KEY, b""))
+    position = _position(metadata, epoch, log, key, is_restored=log.created_at < table.epoch_since)
     start = None
     if wire.START_KEY in metadata:
-        start = clock.from_system(wire.time_of(metadata[wire.START_KEY]))
+        start = table.clock.from_system(wire.time_of(metadata[wire.START_KEY]))
         is_new = key is not None and position is None and key not in log.subscribers.names
-        if is_new and wire.UNSETTLED_KEY in metadata:  # The first broker may know the name.
+        # The first broker may know the name, unless it reads only this partition.
+        if is_new and wire.UNSETTLED_KEY in metadata and is_whole is not False:
             raise zt.Overloaded(refusals.BROKER_SILENT).passed_on()
-    return Request(key, position, start, _WHOLE.get(metadata.get(wire.WHOLE_KEY, b"")))
+    return Request(key, position, start, is_whole)
 
 
-def _position(metadata: Mapping[str, bytes], epoch: bytes, log: Log, key: str | None) -> int | None:
+def _position(
+    metadata: Mapping[str, bytes], epoch: bytes, log: Log, key: str | None, *, is_restored: bool
+) -> int | None:
     """Return the offset that a stream's position stands for in this partition."""
     value = metadata.get(wire.POSITION_KEY, b"")
     if len(value) != wire.POSITION.size:
@@ -40,7 +44,8 @@ def _position(metadata: Mapping[str, bytes], epoch: bytes, log: Log, key: str | 
         return offset
     is_blank = not any(value)  # A client's position in a partition that has just been added.
     name = log.subscribers.subscribed(key)
-    if name is not None and not is_blank:  # After a restore, the offsets up to the backup's hold.
+    # A backup's offsets mean what they meant before. Those of an unrelated store mean nothing here.
+    if is_restored and name is not None and not is_blank:
         return min(offset, name.offset)
     wants_all = key is not None or is_blank or wire.RAISES in metadata.get(wire.GAPS_KEY, b"")
     return log.messages.begin if wants_all else None

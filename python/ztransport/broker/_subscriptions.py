@@ -122,7 +122,7 @@ class Subscriptions:
     ) -> None:
         await self._replicas.wait_for_reader(stream, log, name, claim)
         departures = await self._wait_to_open(stream, log, name)
-        request = request_of(stream.metadata, self._epoch, self._table.clock, log, name)
+        request = request_of(stream.metadata, self._epoch, self._table, log, name)
         commits = self._table.commits
         with (
             self._misrouting.reading(stream, name),
@@ -142,7 +142,7 @@ class Subscriptions:
     def _subscribed(self, stream: zt.Stream, log: Log, name: str) -> Iterator[Opening]:
         """Subscribe a stream during the block. One that cannot notice a loss is refused once."""
         metadata = stream.metadata
-        request = request_of(metadata, self._epoch, self._table.clock, log, name)
+        request = request_of(metadata, self._epoch, self._table, log, name)
         with self._table.subscribing.subscribe(log, request) as opening:
             cursor = opening.cursor
             if cursor.lost and request.position is None and wire.AGE_KEY not in metadata:

@@ -144,6 +144,8 @@ class StoreRecord(NamedTuple):
     last_id: int = 0
     copy_mark: str = ""
     """How far a gateway has copied the first broker's names into this store."""
+    epoch_since: float = 0.0
+    """When the epoch began. Any older partition has been restored from a backup."""
 
 
 class LogChanges(NamedTuple):

@@ -246,7 +246,6 @@ class Subscribing:
             offset = self._history.offset_at(log, since, log.subscribers.first_unread())
         if former is None:
             self._make_way(log)
-        is_whole = True if known.is_certain else None
-        record = NameRecord(known.key, offset, known.created_at, known.start, is_whole)
+        record = NameRecord(known.key, offset, known.created_at, known.start, is_whole=True)
         log.subscribers.add(record, self._now())
         self._commits.include(log)

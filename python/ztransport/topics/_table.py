@@ -54,6 +54,7 @@ class Table:
         self.epoch = bytes.fromhex(record.epoch) if contents.has_epoch else os.urandom(8)
         self.copy_mark = record.copy_mark
         self.started_at = self.clock.now()
+        self.epoch_since = record.epoch_since if contents.has_epoch else self.started_at
         self._run = record.run + 1
         self._origin = record.origin
         self._last_id = record.last_id
@@ -89,6 +90,7 @@ class Table:
             len(self.logs) + self.closed.totals.partitions,
             self._last_id,
             self.copy_mark,
+            self.epoch_since,
         )
 
     def _measure(self, log: Log) -> None:

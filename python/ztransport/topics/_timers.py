@@ -64,7 +64,7 @@ class Timers:
     def _is_over(self, log: Log, name: Name, needed: int | None) -> bool:
         topic = self._topics[log.topic]
         hold = self._hold
-        if not name.has_read and any(entry.has_read for entry in topic.entries(name.key)):
+        if not name.has_read and any(map(_reads_a_part, topic.entries(name.key))):
             hold = self._worker_hold
         if hold and _is_exempt(topic, name):
             return False
@@ -91,6 +91,10 @@ class Timers:
         self._commits.save(log)
         self.given_up[reason] += 1
         _logger.warning("%s no longer waits for %r: %s", log.label, name.key, cause)
+
+
+def _reads_a_part(name: Name) -> bool:
+    return name.has_read and not (name.is_whole or name.has_unsubscribed)
 
 
 def _is_exempt(topic: Topic, name: Name) -> bool:

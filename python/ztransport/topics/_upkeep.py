@@ -37,7 +37,9 @@ class Upkeep:
             await self._sweep()
         if not self._seconds % _UNUSED_SECONDS:
             for topic in [*table.topics.values()]:
-                table.remove_if_unused(topic)
+                # A live topic is often empty, and the positions of its views need its offsets.
+                if not table.rules.is_live(topic.text):
+                    table.remove_if_unused(topic)
         table.closed.release_stored(table.commits.stored_serial)
         table.budget.review(table.closed.size)
         table.commits.save_all(table.logs.values())

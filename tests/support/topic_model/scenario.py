@@ -192,7 +192,7 @@ class Scenario:
         if position is not None:
             metadata[wire.POSITION_KEY] = wire.POSITION.pack(position.offset, position.epoch)
             metadata[wire.STAMP_KEY] = b"%d" % position.stamp
-        return request_of(metadata, self.table.epoch, self.table.clock, log, name or "viewer")
+        return request_of(metadata, self.table.epoch, self.table, log, name or "viewer")
 
     def _read(self, log, offset):
         messages = []
@@ -396,6 +396,7 @@ class Scenario:
             self._stop()
             snapshot, ledger, self.rules = self.backup
             self.ledger = copy.deepcopy(ledger)
+            self.site.now += 1
             self.site.restore(snapshot, keeps_epoch=self.chance.random() < 0.5)
             self._start()
 
