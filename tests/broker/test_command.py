@@ -1,6 +1,5 @@
 """`ztransport broker` takes its store and its subscribers from options, variables and files."""
 
-import json
 import signal
 import subprocess
 from contextlib import closing
@@ -102,7 +101,7 @@ async def test_only_a_live_topic_waits_for_no_first_subscriber(source, config, m
     ):
         for topic in "prices.tea", "clock", "orders":
             await publish(peer, topic, b"1")
-        rows = json.loads(await peer.request("topics", b""))["partitions"]
+        rows = await roles.listing(peer)
     assert [row["topic"] for row in rows if row["unread"]] == ["orders"]
 
 

@@ -1,7 +1,6 @@
 """With ``shared=True``, each partition has one reader among the processes of a name."""
 
 import asyncio
-import json
 import threading
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -52,7 +51,7 @@ class Shop:
 
     async def seats(self):
         """Return the number of replicas in each partition, or `None` where the name is unknown."""
-        rows = json.loads(await self.peer.request("topics", b"jobs"))["partitions"]
+        rows = await roles.listing(self.peer, b"jobs")
         return [next((len(one["replicas"]) for one in row["subscribers"]), None) for row in rows]
 
     async def wait_for_seats(self, *counts):

@@ -85,12 +85,24 @@ async def drained(stream: zt.Stream) -> list[bytes]:
     return [chunk async for chunk in stream]
 
 
+async def listing(peer: zt.Peer, topic: bytes = b"") -> list[dict[str, Any]]:
+    """Return the partitions of all pages. A busy broker ends a page early."""
+    partitions: list[dict[str, Any]] = []
+    metadata: dict[str, bytes] = {}
+    while True:
+        page = json.loads(await peer.request("topics", topic, metadata=metadata))
+        partitions += page["partitions"]
+        if page["next"] is None:
+            return partitions
+        metadata["after"] = page["next"].encode()
+
+
 async def lags(broker: Broker) -> dict[str, int]:
     """Return the number of messages that each name has not acknowledged, in all topics."""
     async with client(broker.node.address, "operator") as peer:
-        listing = json.loads(await peer.request("topics", b""))
+        partitions = await listing(peer)
     found: dict[str, int] = {}
-    for partition in listing["partitions"]:
+    for partition in partitions:
         for entry in partition["subscribers"]:
             found[entry["name"]] = found.get(entry["name"], 0) + entry["lag"]
     return found
