@@ -9,27 +9,33 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from ztransport_bench.plan.variants import CONTROLS, PLAIN
-from ztransport_bench.record import validity
-from ztransport_bench.record.scenario import Scenario
+from ztransport_bench.record import Record, validity
+from ztransport_bench.record.scenario import Scenario, scenario_of
 from ztransport_bench.record.window import Window
-from ztransport_bench.stats import intervals, metrics
+from ztransport_bench.stats import background_work, intervals, metrics
 from ztransport_bench.stats.intervals import Round, Values
 
 DRIFT_FACTOR = 1.1
 """A cost drifts if it differs by this factor between early and late windows, beyond all noise."""
+COMPILING_SHARE = 0.2
+"""A server that starts cold still compiles if this share of its CPU time falls between its windows.
+That work comes in bursts, which inflate early and late windows alike.
+"""
 
 
-def variants(scenario: Scenario, windows: Sequence[Window]) -> list[str]:
+def variants(manifest: Record, windows: Sequence[Window]) -> list[str]:
     """List the variants whose warm-up ended too early, or whose windows show a drift.
 
     Records without `Scenario.warm_ups` have none, and so keep their verdicts.
     """
+    scenario = scenario_of(manifest)
     if not scenario.warm_ups:
         return []
     names = set(unsettled(scenario))
     for workload in scenario.workloads:
         own = [window for window in windows if window.workload == workload]
-        names.update(_drifting(_at_first_rate(scenario, own)))
+        at_first_rate = _at_first_rate(scenario, own)
+        names.update(_drifting(at_first_rate), _still_compiling(manifest, at_first_rate))
     return [name for name in scenario.variants if name in names]
 
 
@@ -44,6 +50,13 @@ def _at_first_rate(scenario: Scenario, windows: Sequence[Window]) -> list[Window
     rates = {window.rate_asked for window in windows if window.rate_asked}
     rate = min(rates.intersection(scenario.rates_asked) or rates, default=0.0)
     return [one for one in windows if one.rate_asked == rate and validity.counts(one, rough=True)]
+
+
+def _still_compiling(manifest: Record, windows: Sequence[Window]) -> Iterator[str]:
+    for name, needed in scenario_of(manifest).warm_ups.items():
+        own = [window for window in windows if window.variant == name]
+        if needed["requests"] and background_work.background_share(own, manifest) > COMPILING_SHARE:
+            yield name
 
 
 def _drifting(windows: Sequence[Window]) -> Iterator[str]:

@@ -389,7 +389,7 @@ def summarise(run: Run, limits: Limits | None = None) -> Summary:
         by_scene.setdefault(scene_key(window), []).append(window)
     keys = sorted(by_scene, key=lambda key: _scene_order(scenario.workloads, *key))
     scenes = [_summarise_scene(run, by_scene[key], limits) for key in keys]
-    if drifting := drift.variants(scenario, windows):
+    if drifting := drift.variants(run.manifest, windows):
         scenes = [_with_drift(scene, drifting) for scene in scenes]
     disturbed = sum(_is_disturbed(window, run.manifest, scenario) for window in windows)
 

@@ -18,7 +18,7 @@ LEVEL = {"requests": 0, "is_settled": True}
 WARM_UPS = dict.fromkeys(CPU_US, LEVEL)
 
 
-def result_of(factor=lambda *_: 1, seed=0, **scenario):
+def result_of(factor=lambda *_: 1, seed=0, between_s=0, **scenario):
     """`factor` scales a variant's CPU time in a round of each block, which has new processes."""
     noise = random.Random(seed)
     windows = []
@@ -26,6 +26,7 @@ def result_of(factor=lambda *_: 1, seed=0, **scenario):
         us = CPU_US[name] * factor(name, number) * noise.lognormvariate(0, 0.1)
         facts = {"round": number, "generation": block, "rate_asked": 500}
         facts |= {"seconds": 0.2, "seconds_asked": 0.2}
+        facts["between"] = {"seconds": 0.4, "cpu_s": between_s if name == "tls" else 0}
         line = window(name, block, workload="custom", count=100, costs={"broker": us})
         windows.append(line | facts)
     made = manifest(CPU_US, ["custom"], blocks=6) | {"complete": True}
@@ -42,6 +43,10 @@ def falling(name, number):
     "given",
     [
         {"warm_ups": WARM_UPS | {"tls": {"requests": 9_000, "is_settled": False}}},
+        {
+            "warm_ups": WARM_UPS | {"tls": {"requests": 9_000, "is_settled": True}},
+            "between_s": 0.02,
+        },
         {"warm_ups": WARM_UPS, "factor": falling},
     ],
 )
@@ -57,6 +62,10 @@ def test_a_drifting_variant_neither_wins_nor_loses(given):
 def test_noise_and_a_drift_that_all_variants_share_leave_the_verdict(seed):
     result = result_of(lambda _, number: 0.8**number, seed, warm_ups=WARM_UPS)
     assert result.main.recommended == (NGINX,)
+
+
+def test_the_background_work_of_a_server_that_starts_warm_leaves_the_verdict():
+    assert result_of(between_s=0.02, warm_ups=WARM_UPS).main.recommended == (NGINX,)
 
 
 def test_a_record_of_an_earlier_release_keeps_its_verdict_and_its_note():
