@@ -179,9 +179,9 @@ async def test_a_name_moves_forwards_and_back_and_no_other_moves():
             pass
         await until(lambda: nobody_reads(brokers))
         for place, lag, text in [
-            ("1:1", 3, "1 partition: it skips 1 message, and gets 0 again"),
-            ("latest", 0, "4 partitions: it skips 3 messages, and gets 0 again"),
-            ("@billing", 4, "it skips 0 messages, and gets 4 again"),
+            ("1:1", 3, "1 partition: it will skip 1 message and repeat 0"),
+            ("latest", 0, "4 partitions: it will skip 3 messages and repeat 0"),
+            ("@billing", 4, "it will skip 0 messages and repeat 4"),
         ]:
             done = await topics(address, "orders", "--move=mailer", f"--at={place}", "--json")
             assert (done.returncode, text in done.stderr) == (0, True), done.stderr
@@ -262,8 +262,24 @@ async def test_a_partition_that_has_moved_to_another_broker_is_not_mistaken_for_
         assert [one["payload"] for one in found] == ["new"]
         done = await topics(gateway.node.address, "orders", "--delete")
         assert (done.returncode, "that broker's own address" in done.stderr) == (1, True)
+        assert "the broker of partition 0 still has partitions (1)" in done.stderr
         assert await listed(first.node.address, "orders", "--delete") == {}
         assert await listed(gateway.node.address) == {}
+
+
+async def test_a_moved_partition_that_a_deletion_leaves_empty_is_no_problem():
+    async with (
+        roles.served(Topics(None, partitions=2), drain_timeout=0) as (first, peer),
+        roles.broker(Topics(None, partitions=2)) as second,
+        roles.gateway(first.node.address, second.node.address, partitions=2) as gateway,
+    ):
+        await publish(peer, "orders", b"old", partition=0)
+        await publish(peer, "orders", b"old", partition=1)
+        async with peer.open_stream(
+            "topics", b"orders", metadata={"verb": b"drop", "partition": b"1"}
+        ) as dropping:
+            await roles.drained(dropping)
+        assert await listed(gateway.node.address, "orders", "--delete") == {}
 
 
 async def test_the_list_shows_each_replicas_partitions_and_a_seat_refuses_a_move(monkeypatch):

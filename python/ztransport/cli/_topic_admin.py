@@ -19,8 +19,9 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS
 Row: TypeAlias = dict[str, Any]
 """A partition or a subscriber, as a broker's listing describes it.
 
-A partition also has ``is_routed``. It is false for one that a broker has left from before the list
-of brokers changed, since the gateway now sends the calls for that number to another broker.
+A partition also has ``broker``, the lowest number that leads to its broker, and ``is_routed``. That
+is false for one that a broker has left from before the list of brokers changed, since the gateway
+now sends the calls for that number to another broker.
 """
 
 Metadata: TypeAlias = dict[str, bytes]
@@ -69,7 +70,8 @@ class Admin:
         self._count = 0
         self._routes: dict[bytes, list[int]] = defaultdict(list)
         """For each broker's epoch, the numbers of the partitions that lead to that broker."""
-        self._unrouted: set[int] = set()
+        self._unrouted: set[tuple[str, int]] = set()
+        """The topics and numbers of the partitions that a call has left out for lack of a route."""
 
     def problems(self) -> list[str]:
         """Say which partitions were not reached, and why."""
@@ -81,12 +83,21 @@ class Admin:
             f" {cause}"
             for cause, numbers in by_cause.items()
         ]
-        if self._unrouted:
-            found.append(
-                f"a broker still has partitions ({_listed(self._unrouted)}) that this address now"
-                " routes elsewhere: also run the command at that broker's own address"
+        return [*found, *self._unrouted_problems()]
+
+    def _unrouted_problems(self) -> list[str]:
+        by_broker = defaultdict(set)
+        for row in self.partitions:
+            is_left_out = (
+                not row["is_routed"] and (row["topic"], row["partition"]) in self._unrouted
             )
-        return found
+            if is_left_out and (row["subscribers"] or row["begin"] < row["end"]):
+                by_broker[row["broker"]].add(row["partition"])
+        return [
+            f"the broker of partition {broker} still has partitions ({_listed(numbers)}) that this"
+            " address now routes elsewhere: also run the command at that broker's own address"
+            for broker, numbers in by_broker.items()
+        ]
 
     async def find_brokers(self) -> None:
         """Find the broker of each partition. Raises an error only if none answers."""
@@ -137,10 +148,14 @@ class Admin:
     async def _list_broker(self, topic: bytes, numbers: list[int]) -> list[Row]:
         rows: list[Row] = []
         routed = set(numbers)
-        metadata = _route(numbers[0])
+        first = min(numbers)
+        metadata = _route(first)
         while True:
             page = json.loads(await self._peer.request(wire.LISTING, topic, metadata=metadata))
-            rows += [{**row, "is_routed": row["partition"] in routed} for row in page["partitions"]]
+            rows += [
+                {**row, "broker": first, "is_routed": row["partition"] in routed}
+                for row in page["partitions"]
+            ]
             if page["next"] is None:
                 return rows
             metadata[wire.AFTER_KEY] = page["next"].encode()
@@ -166,7 +181,7 @@ class Admin:
         async def attempt(row: Row) -> None:
             number = row["partition"]
             if not row["is_routed"]:
-                self._unrouted.add(number)
+                self._unrouted.add((row["topic"], number))
             elif number not in self.failures:
                 try:
                     results.append((row, await call(row)))

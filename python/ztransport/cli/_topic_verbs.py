@@ -60,8 +60,8 @@ async def move(admin: Admin, name: str, place: Place) -> None:
         skipped += max(0, distance)
         repeated += max(0, -distance)
     _report(
-        f"moved {name!r} in {counted(len(moved), 'partition')}: it skips"
-        f" {counted(skipped, 'message')}, and gets {repeated} again"
+        f"moved {name!r} in {counted(len(moved), 'partition')}: it will skip"
+        f" {counted(skipped, 'message')} and repeat {repeated}"
     )
     if isinstance(place, AtTime) and any(0 < row["begin"] == offset for row, offset in moved):
         _report("it starts at the oldest stored message: earlier ones are already deleted")
