@@ -94,10 +94,12 @@ class Budget:
         left = self._free - cost
         used = self._sizes[log.topic] + cost
         if left < self._check_below or used > left or log.messages.next + count > OFFSET_MAX:
-            batch = self._admit(log, batch)
-            count = len(batch)
-            size = sum(map(len, batch))
-            cost = size + self._overhead * count
+            admitted = self._count_admitted(log, batch, cost)
+            if admitted < count:
+                batch = batch[:admitted]
+                count = admitted
+                size = sum(map(len, batch))
+                cost = size + self._overhead * count
             left = self._free - cost
             used = self._sizes[log.topic] + cost
         self._free = left
@@ -106,22 +108,29 @@ class Budget:
             self._commits.submit(log)
         return count
 
-    def _admit(self, log: Log, batch: Sequence[bytes]) -> Sequence[bytes]:
+    def _count_admitted(self, log: Log, batch: Sequence[bytes], cost: int) -> int:
         if log.messages.next + len(batch) > OFFSET_MAX:
             text = f"{log.label} has used all its offsets: publish to another topic"
             raise zt.LimitExceeded(text).passed_on()
         self._check_below = math.inf
         if self._commits.is_overfull():
-            return ()
+            return 0
+        count = len(batch)
         if self.queue_limits.are_set:
-            batch = batch[: self.queue_limits.count_admitted(log, batch)]
-        needs = list(accumulate(2 * (len(message) + self._overhead) for message in batch))
-        del needs[bisect_right(needs, self._rules.bytes_max) :]  # These could never fit.
-        if needs and needs[-1] > self._room(log.topic) and time.monotonic() >= self._search_at:
-            self._make_room(log.topic, needs[-1])
+            count = self.queue_limits.count_admitted(log, batch)
+        if 2 * cost > self._room(log.topic):
+            count = self._count_with_room(log.topic, batch[:count])
         if not self.queue_limits.are_set:
             self._check_below = self._free - _UNCHECKED_BYTES
-        return batch[: bisect_right(needs, self._room(log.topic))]
+        return count
+
+    def _count_with_room(self, topic: bytes, batch: Sequence[bytes]) -> int:
+        """Return how many of these messages fit, after making room for them."""
+        needs = list(accumulate(2 * (len(message) + self._overhead) for message in batch))
+        del needs[bisect_right(needs, self._rules.bytes_max) :]  # These could never fit.
+        if needs and needs[-1] > self._room(topic) and time.monotonic() >= self._search_at:
+            self._make_room(topic, needs[-1])
+        return bisect_right(needs, self._room(topic))
 
     def _room(self, topic: bytes) -> int:
         """Return twice the bytes by which a topic may grow."""

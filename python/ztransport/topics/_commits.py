@@ -135,9 +135,10 @@ class Commits:
         self._changed[log.id] = log
 
     def save(self, log: Log) -> None:
-        """Have a partition's changes stored now."""
+        """Have a partition's changes stored before a crash could undo them."""
         self._changed[log.id] = log
-        self.request()
+        if self._is_durable:
+            self.request()
 
     def save_record(self) -> None:
         """Have the store's own record written now."""
@@ -151,6 +152,10 @@ class Commits:
                 self._changed[log.id] = log
         if self._changed or self._has_unrecorded or self._must_write_record:
             self.save_record()
+
+    def is_safe(self, serial: int) -> bool:
+        """Whether no crash could undo the commit with this number, and leave the earlier ones."""
+        return serial <= self.stored_serial or not self._is_durable
 
     def is_saving(self, partition: int) -> bool:
         """Whether the store has yet to learn of a change to the partition with this id."""
@@ -190,9 +195,8 @@ class Commits:
             self._write_to_memory()
 
     async def flush(self) -> zt.Error | None:
-        """Wait until all changes so far are stored. Return the error if they could not be."""
+        """Wait until all changes so far are on the disk, if any. Return the error if that fails."""
         if not self._is_durable:
-            self._write_to_memory()
             return None
         commit = self.next
         self.request()

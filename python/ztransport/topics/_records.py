@@ -10,7 +10,8 @@ ID_MAX: Final = (1 << 63 - OFFSET_BITS) - 1
 """The highest id of a partition. An id and an offset together are the key of a batch."""
 
 
-class Head(NamedTuple):
+@dataclass(slots=True)
+class Head:
     """Describes a batch."""
 
     end: int
@@ -20,12 +21,9 @@ class Head(NamedTuple):
 
 
 @dataclass(slots=True)
-class Batch:
-    """One partition's messages of one commit. The first fields are those of `Head`."""
+class Batch(Head):
+    """One partition's messages of one commit."""
 
-    end: int
-    time: float
-    total: int
     partition: int
     messages: list[bytes]
 

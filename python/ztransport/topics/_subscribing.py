@@ -202,7 +202,7 @@ class Subscribing:
         return stamp if self._is_stamp_safe(log) else BLANK
 
     def _is_stamp_safe(self, log: Log) -> bool:
-        is_stored = self._stamp_serials.get(log, 0) <= self._commits.stored_serial
+        is_stored = self._commits.is_safe(self._stamp_serials.get(log, 0))
         # Any later message is stored together with the stamp.
         return is_stored or log.messages.begin == log.messages.next
 

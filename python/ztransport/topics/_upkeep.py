@@ -96,5 +96,6 @@ def _may_expire(log: Log, before: float) -> bool:
 
 
 async def _commit(table: Table) -> None:
+    table.commits.request()
     await table.commits.flush()
     await trio.lowlevel.checkpoint()

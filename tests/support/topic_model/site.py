@@ -9,7 +9,7 @@ from unittest import mock
 from ztransport.topics import _clock, _upkeep
 from ztransport.topics._lifecycle import _load
 from ztransport.topics._records import StoredPartition, StoreRecord, Totals
-from ztransport.topics._stores.memory import MemoryStore, _head
+from ztransport.topics._stores.memory import MemoryStore
 from ztransport.topics._stores.protocol import Contents
 from ztransport.topics._stores.sqlite import SqliteStore
 
@@ -17,6 +17,7 @@ from ztransport.topics._stores.sqlite import SqliteStore
 class LastingMemoryStore(MemoryStore):
     """Can be loaded again, so that most seeds need no disk."""
 
+    is_durable = True
     record = StoreRecord()
     has_epoch = False
 
@@ -32,7 +33,7 @@ class LastingMemoryStore(MemoryStore):
         partitions = []
         for key, stored in self._partitions.items():
             if stored.record.topic.encode() not in self._closed:
-                last = _head(self._batches[key][-1]) if self._batches[key] else None
+                last = self._batches[key][-1] if self._batches[key] else None
                 partitions.append(StoredPartition(stored.record, [*stored.names.values()], last))
         totals = Totals(*map(sum, columns))
         return Contents(self.record, self.has_epoch, partitions, len(closed), totals)

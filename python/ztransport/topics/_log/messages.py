@@ -105,11 +105,12 @@ class Messages:
         ``heads`` describes the oldest ones. It stops after ``size_max`` bytes, and returns how many
         it has deleted.
         """
-        size = self.size
+        freed = 0
         for head in heads:
             self.oldest_time = head.time
-            if head.end > floor or head.time > before or size - self.size >= size_max:
+            if head.end > floor or head.time > before or freed >= size_max:
                 break
+            freed += head.total - self.begin_total + self._overhead * (head.end - self.begin)
             self.begin = head.end
             self.begin_total = head.total
-        return size - self.size
+        return freed

@@ -71,7 +71,7 @@ class MemoryStore:
         for partition in self._closed.get(topic, ()):
             stored = self._partitions[partition]
             batches = self._batches.get(partition)
-            last = _head(batches[-1]) if batches else None
+            last = batches[-1] if batches else None
             found.append(StoredPartition(stored.record, [*stored.names.values()], last))
         return found
 
@@ -81,7 +81,7 @@ class MemoryStore:
     def heads(self, partition: int, offset: int, count: int) -> list[Head]:
         batches = self._batches[partition]
         start = bisect_right(batches, offset, key=_end)
-        return [_head(batch) for batch in batches[start : start + count]]
+        return [*batches[start : start + count]]
 
     def read(self, partition: int, offset: int, end: int) -> list[bytes]:
         batches = self._batches[partition]
@@ -144,10 +144,6 @@ class MemoryStore:
 
     def close(self) -> None:
         pass
-
-
-def _head(batch: Batch) -> Head:
-    return Head(batch.end, batch.time, batch.total)
 
 
 def _do_nothing() -> None:

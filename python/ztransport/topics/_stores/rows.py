@@ -193,7 +193,7 @@ def name_record(partition: int, crc: int, text: bytes | None) -> NameRecord:
 
 def _statements(template: str, rows: Sequence[tuple[object, ...]]) -> list[Statement]:
     """Put many rows into each statement, because the thread must win the GIL again after each."""
-    statements = []
+    statements: list[Statement] = []
     for start in range(0, len(rows), _ROWS_MAX):
         part = rows[start : start + _ROWS_MAX]
         statements.append((_sql(template, len(part[0]), len(part)), [*chain(*part)]))
