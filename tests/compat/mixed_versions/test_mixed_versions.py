@@ -138,6 +138,23 @@ def wait_until(condition):
         time.sleep(0.05)
 
 
+def wait_until_delivered(publishers, subscribers):
+    confirmed = set().union(*(publisher.lines.copy() for publisher in publishers))
+    wait_until(lambda: all(confirmed <= subscriber.lines for subscriber in subscribers))
+    return len(confirmed)
+
+
+def roll_back_broker(broker, empty_directory, publishers, subscribers):
+    """Follow the changelog, because the last release cannot open the new format."""
+    for publisher in publishers:
+        publisher.stop()
+    wait_until_delivered(publishers, subscribers)
+    broker.use_directory(empty_directory)
+    broker.replace("old")
+    for publisher in publishers:
+        publisher.start_again()
+
+
 @pytest.mark.parametrize("order", ["clients gateway brokers", "brokers gateway clients"])
 def test_a_rolling_upgrade_and_its_rollback_lose_no_confirmed_message(order, tmp_path):
     """One publisher and one subscriber of each build keep working, and get no error."""
@@ -155,22 +172,7 @@ def test_a_rolling_upgrade_and_its_rollback_lose_no_confirmed_message(order, tmp
             for publisher in publishers:
                 count = len(publisher.lines) + 20
                 wait_until(lambda lines=publisher.lines, count=count: len(lines) > count)
-            return wait_until_delivered()
-
-        def wait_until_delivered():
-            confirmed = set().union(*(publisher.lines.copy() for publisher in publishers))
-            wait_until(lambda: all(confirmed <= subscriber.lines for subscriber in subscribers))
-            return len(confirmed)
-
-        def roll_back_broker(broker):
-            """Follow the changelog, because the last release cannot open the new format."""
-            for publisher in publishers:
-                publisher.stop()
-            wait_until_delivered()
-            broker.use_directory(tmp_path / f"empty-{brokers.index(broker)}")
-            broker.replace("old")
-            for publisher in publishers:
-                publisher.start_again()
+            return wait_until_delivered(publishers, subscribers)
 
         groups = {
             "clients": [subscribers[0], publishers[0]],
@@ -184,7 +186,8 @@ def test_a_rolling_upgrade_and_its_rollback_lose_no_confirmed_message(order, tmp
         for service in reversed(steps):
             check_delivery()
             if service in brokers:
-                roll_back_broker(service)
+                empty = tmp_path / f"empty-{brokers.index(service)}"
+                roll_back_broker(service, empty, publishers, subscribers)
             else:
                 service.replace("old")
         print(check_delivery(), "messages were confirmed and delivered")
