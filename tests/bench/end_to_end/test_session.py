@@ -141,7 +141,7 @@ def test_a_variant_that_negotiates_other_tls_parameters_fails_verification(
     running: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running.verify(PROXIED)
-    other = {**tls_settings.NEGOTIATED, "group": "secp256r1"}
+    other = {**tls_settings.NEGOTIATED, "version": "TLSv1.2"}
     monkeypatch.setattr(tls_settings, "NEGOTIATED", other)
     with pytest.raises(InvalidMeasurement, match="proxy-tls:relay negotiated .* X25519, which"):
         running.verify(PROXIED)
