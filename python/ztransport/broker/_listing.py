@@ -14,7 +14,8 @@ from ztransport.topics._log.topic import Topic
 from ztransport.topics._table import Table
 
 _PAGE_BYTES: Final = 256 << 10
-_PAGE_SECONDS: Final = 0.01  # Other clients wait while a page is written.
+_PAGE_SECONDS: Final = 0.025  # Other clients wait while a page is written.
+_PAGE_ROWS_MIN: Final = 32  # A small listing has one page, however busy the machine is.
 
 
 def listing(table: Table, message: zt.Message) -> bytes:
@@ -29,7 +30,8 @@ def listing(table: Table, message: zt.Message) -> bytes:
         deadline = min(deadline, time.monotonic() + _PAGE_SECONDS)
         rows.append(json.dumps(_describe(table, topic, log)))
         size += len(rows[-1])
-        if size >= _PAGE_BYTES or time.monotonic() > deadline:
+        is_late = len(rows) >= _PAGE_ROWS_MIN and time.monotonic() > deadline
+        if size >= _PAGE_BYTES or is_late:
             following = f"{log.number} {topic.text}"
             break
     page = json.dumps({"epoch": table.epoch.hex(), "next": following})
