@@ -46,6 +46,22 @@ async def test_only_what_is_both_old_and_acknowledged_by_all_expires(opened):
         assert partition.begin == begin
 
 
+async def test_expiry_looks_at_few_batches_beyond_the_expired_ones(opened, monkeypatch):
+    topics = opened(retention=10)
+    partition, table, seen = topics.partition(b"t", {}), table_of(topics), []
+    fill(partition, count=2)
+    opened.seconds = 5
+    fill(partition, count=20)
+    consume(partition, "billing")
+    heads = table.store.heads
+    monkeypatch.setattr(
+        table.store, "heads", lambda *given: seen.append(given[-1]) or heads(*given)
+    )
+    opened.seconds = 11
+    await expire(table)
+    assert (partition.begin, max(seen)) == (2, 4)
+
+
 def test_a_topic_that_passes_half_of_its_share_is_logged_once(opened, caplog):
     topics = opened(bytes_max=BUDGET)
     partition, table = topics.partition(b"t", {}), table_of(topics)

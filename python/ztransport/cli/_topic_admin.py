@@ -240,8 +240,8 @@ class Admin:
         """Return a subscription's first message, and end it without acknowledging any other."""
         with trio.move_on_after(REQUEST_TIMEOUT_SECONDS):
             async with self._peer.open_stream("subscribe", topic, metadata=metadata) as stream:
+                stream.finish()  # The broker then reads no backlog for it.
                 header = await anext(stream)
-                stream.finish()
                 async for _ in stream.batches(hold=True):
                     pass
                 return header

@@ -18,6 +18,7 @@ from ztransport.topics._history import History
 from ztransport.topics._log.log import Log
 from ztransport.topics._log.topic import Topic
 from ztransport.topics._queue_limits import QueueLimits
+from ztransport.topics._records import Head
 from ztransport.topics._rules import Rules, next_search
 from ztransport.topics._stores.protocol import Store
 from ztransport.topics._timers import Timers
@@ -25,7 +26,7 @@ from ztransport.topics._timers import Timers
 CUT_BYTES: Final = 4 << 20
 """A transaction that deleted more would delay the publishers."""
 
-_CUT_BATCHES: Final = 512
+_CUT_BATCHES: Final = (4, 32, 512)
 _UNCHECKED_BYTES: Final = 1 << 20  # So much is accepted without asking whether the disk stalls.
 _STALLED: Final = "the broker's disk is stalled"
 
@@ -165,15 +166,26 @@ class Budget:
 
         Return the bytes that this frees. The store deletes them with its next transaction.
         """
-        begin = log.messages.begin
-        if log.subscribers.floor() <= begin:
+        floor = log.subscribers.floor()
+        if floor <= log.messages.begin:
             return 0
-        freed = log.cut(self._history.heads(log, begin, _CUT_BATCHES), self._cut_bytes, before)
+        freed = log.cut(self._oldest_heads(log, floor, before), self._cut_bytes, before)
         if freed:
             self._free += freed
             self._sizes[log.topic] -= freed
             self._commits.include(log)
         return freed
+
+    def _oldest_heads(self, log: Log, end: int, before: float = math.inf) -> list[Head]:
+        """Describe the batches of one cut, but few more, since each can cost a read of a page."""
+        messages = log.messages
+        for count in _CUT_BATCHES:
+            heads = self._history.heads(log, messages.begin, count)
+            last = heads[-1]
+            is_full = last.total - messages.begin_total >= self._cut_bytes
+            if is_full or last.end >= end or last.time > before:
+                break
+        return heads
 
     def drop_some(self, log: Log, end: int) -> bool:
         """Delete a few MiB of what no name needs before ``end``, even if nobody has read it.
@@ -183,7 +195,7 @@ class Budget:
         messages = log.messages
         step_end = end
         if messages.begin < end:
-            for head in self._history.heads(log, messages.begin, _CUT_BATCHES):
+            for head in self._oldest_heads(log, end):
                 step_end = min(end, head.end)
                 if head.total - messages.begin_total >= self._cut_bytes:
                     break

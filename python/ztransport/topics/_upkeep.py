@@ -11,6 +11,7 @@ from ztransport.topics._records import ClosedTopic
 from ztransport.topics._table import Table
 
 _WORK_SECONDS: Final = 0.2  # The offsets must not wait for a long deletion.
+_SLICE_SECONDS: Final = 0.005  # After reads of this long, the loop serves others.
 _UNUSED_SECONDS: Final = 60
 _SWEPT_TOPICS: Final = 1_024
 _VISITS_PER_COMMIT: Final = 32
@@ -78,7 +79,11 @@ async def expire(table: Table) -> None:
     """Delete the messages that nobody needs, and that are older than ``retention``."""
     before = table.clock.now() - table.rules.retention
     freed = 0
+    pause_at = table.history.seconds + _SLICE_SECONDS
     for log in [log for log in table.logs.values() if _may_expire(log, before)]:
+        if table.history.seconds > pause_at:
+            await trio.lowlevel.checkpoint()
+            pause_at = table.history.seconds + _SLICE_SECONDS
         while log.phase is Phase.OPEN and (size := table.budget.cut(log, before)):
             freed += size
             if freed >= CUT_BYTES:

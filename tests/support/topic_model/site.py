@@ -52,14 +52,15 @@ class Site:
     def running(self):
         """Make `now` the system's time, and let the upkeep run without an event loop."""
 
-        async def commit(table):
-            table.commits.request()
+        async def checkpoint():
+            pass
 
         clock = SimpleNamespace(time=lambda: self.now, monotonic=lambda: self.now)
-        no_deadlines = SimpleNamespace(move_on_after=nullcontext)
+        lowlevel = SimpleNamespace(checkpoint=checkpoint)
+        no_loop = SimpleNamespace(move_on_after=nullcontext, lowlevel=lowlevel)
         with (
             mock.patch.object(_clock, "time", clock),
-            mock.patch.multiple(_upkeep, trio=no_deadlines, _commit=commit),
+            mock.patch.object(_upkeep, "trio", no_loop),
         ):
             try:
                 yield

@@ -4,6 +4,7 @@ import logging
 import math
 import os
 import sqlite3
+import time
 from contextlib import suppress
 from typing import Final
 
@@ -15,6 +16,7 @@ from ztransport.topics._stores.rows import Statement
 
 _RESERVE_BYTES: Final = 64 << 20  # Deleting messages needs space too.
 _SHRINK_PAGES: Final = (4 << 20) // PAGE_BYTES
+_STEP_SECONDS: Final = 0.25  # Deletions that follow this closely are steps of one.
 _ERASE_SECONDS: Final = 60
 """How long deleted messages may stay in the write-ahead log of a busy broker. Emptying the log
 each second would slow its commits, which would then have to grow the file.
@@ -44,6 +46,7 @@ class Writer:
         self._must_empty_wal = False
         self._has_deleted = False
         """Whether this run has left copies of deleted messages in the write-ahead log."""
+        self._deleted_at = -math.inf
         self._seconds_to_erase = _ERASE_SECONDS if self._directory.has_crashed else math.inf
 
     def _free_bytes(self) -> int:
@@ -93,8 +96,16 @@ class Writer:
     def _note_changes(self, changes: Changes) -> None:
         self._directory.write_checkpoint(changes.store.serial)
         if changes.removed or any(log.has_cut for log in changes.logs):
-            self._has_deleted = True
-            self._seconds_to_erase = min(self._seconds_to_erase, _ERASE_SECONDS)
+            self._note_deletion()
+
+    def _note_deletion(self) -> None:
+        self._has_deleted = True
+        self._seconds_to_erase = min(self._seconds_to_erase, _ERASE_SECONDS)
+        # A long deletion soon fills the write-ahead log with overwritten pages. Copying those step
+        # by step delays a publisher much less than SQLite's own copy of 16 MiB would.
+        if time.monotonic() < self._deleted_at + _STEP_SECONDS:
+            empty_wal(self._connection, "PASSIVE")
+        self._deleted_at = time.monotonic()
 
     def _explain(self, error: sqlite3.Error | OSError) -> Refused | StorageError:
         with suppress(sqlite3.Error):
