@@ -186,7 +186,7 @@ async def test_a_stored_position_shows_how_many_messages_a_full_queue_has_droppe
 
 
 async def test_duplicates_from_a_broker_that_ignores_positions_are_dropped(monkeypatch):
-    monkeypatch.setattr("ztransport.broker._requests._position", lambda *_: None)
+    monkeypatch.setattr("ztransport.broker._requests._position", lambda *_, **__: None)
     async with served(True) as (partition, peer):
         partition.append(FIVE)
         position = (3).to_bytes(8, "little") + await peer.request("epoch", b"")
