@@ -24,8 +24,7 @@ def request_of(
     if wire.START_KEY in metadata:
         start = table.clock.from_system(wire.time_of(metadata[wire.START_KEY]))
         is_new = key is not None and position is None and key not in log.subscribers.names
-        # The first broker may know the name, unless it reads only this partition.
-        if is_new and wire.UNSETTLED_KEY in metadata and is_whole is not False:
+        if is_new and wire.UNSETTLED_KEY in metadata:  # The first broker may know the name.
             raise zt.Overloaded(refusals.BROKER_SILENT).passed_on()
     return Request(key, position, start, is_whole)
 
