@@ -91,7 +91,7 @@ class Admin:
             is_left_out = (
                 not row["is_routed"] and (row["topic"], row["partition"]) in self._unrouted
             )
-            if is_left_out and (row["subscribers"] or row["begin"] < row["end"]):
+            if is_left_out and (row["subscribers"] or has_messages(row)):
                 by_broker[row["broker"]].add(row["partition"])
         return [
             f"the broker of partition {broker} still has partitions ({_listed(numbers)}) that this"
@@ -246,6 +246,11 @@ class Admin:
                     pass
                 return header
         raise zt.DeadlineExceeded(f"no answer within {REQUEST_TIMEOUT_SECONDS:g} s: try again")
+
+
+def has_messages(partition: Row) -> bool:
+    """Whether a partition keeps any message."""
+    return bool(partition["begin"] < partition["end"])
 
 
 def is_awaited(partition: Row) -> bool:

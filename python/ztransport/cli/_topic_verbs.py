@@ -18,7 +18,7 @@ import typer
 from ztransport._base.words import counted
 from ztransport._broker import wire
 from ztransport.cli._terminal import printable
-from ztransport.cli._topic_admin import Admin, Peeked, Row, is_awaited
+from ztransport.cli._topic_admin import Admin, Peeked, Row, has_messages, is_awaited
 from ztransport.cli._topic_places import LATEST, AtName, AtOffset, AtTime, Place
 
 SEAT_SECONDS: Final = 6.0
@@ -39,7 +39,7 @@ async def peek(admin: Admin, place: Place, count: int) -> list[Peeked]:
     async def peek_at(row: Row) -> list[Peeked]:
         return await admin.peek(row, place.in_partition(row) or {}, count)
 
-    rows = [row for row in _with_place(admin.partitions, place) if _has_messages(row)]
+    rows = [row for row in _with_place(admin.partitions, place) if has_messages(row)]
     return sorted(one for _, found in await admin.in_each(rows, peek_at) for one in found)
 
 
@@ -104,7 +104,7 @@ async def purge(admin: Admin, topic: str, *, forgets_names: bool) -> None:
         for name in names:
             await admin.in_each(rows_by_name[name], partial(admin.forget, name=name))
             _warn_if_declared(admin, name)
-    rows = [row for row in admin.partitions if forgets_names or _has_messages(row)]
+    rows = [row for row in admin.partitions if forgets_names or has_messages(row)]
     results = await admin.in_each(rows, admin.drop)
     _report(f"deleted {counted(sum(dropped.deleted for _, dropped in results), 'message')}")
     await _check_purged(admin, [row for row, dropped in results if dropped.kept])
@@ -141,7 +141,7 @@ async def _move(
     async def move_in(row: Row) -> int:
         return await admin.move(row, name, place.in_partition(row) or {})
 
-    return await admin.in_each([r for r in rows if r["is_routed"] or _has_messages(r)], move_in)
+    return await admin.in_each([r for r in rows if r["is_routed"] or has_messages(r)], move_in)
 
 
 def _entries(admin: Admin, name: str) -> list[tuple[Row, Row]]:
@@ -188,10 +188,6 @@ async def _refuse_ambiguous(admin: Admin, topic: str) -> None:
 def _warn_if_declared(admin: Admin, name: str) -> None:
     if any(entry["declared"] for _, entry in admin.entries_of(name)):
         _logger.warning("%r is declared: also remove it from the broker's --subscriber", name)
-
-
-def _has_messages(row: Row) -> bool:
-    return bool(row["begin"] < row["end"])
 
 
 def _node_id(name: str) -> str:

@@ -79,6 +79,10 @@ class Table:
         for topic in topics:
             self._open(topic)
 
+    @property
+    def _partition_count(self) -> int:
+        return len(self.logs) + self.closed.totals.partitions
+
     def _record(self, serial: int) -> StoreRecord:
         return StoreRecord(
             self.epoch.hex(),
@@ -87,7 +91,7 @@ class Table:
             self.clock.now(),
             self.rules.partitions,
             self._origin,
-            len(self.logs) + self.closed.totals.partitions,
+            self._partition_count,
             self._last_id,
             self.copy_mark,
             self.epoch_since,
@@ -244,7 +248,7 @@ class Table:
         return log
 
     def _unused_id(self) -> int:
-        if len(self.logs) + self.closed.totals.partitions >= ID_MAX:
+        if self._partition_count >= ID_MAX:
             raise zt.LimitExceeded(f"the broker has {ID_MAX} partitions").passed_on()
         for _ in range(ID_MAX):
             self._last_id = self._last_id % ID_MAX + 1

@@ -16,10 +16,9 @@ loss one ``ping_interval_ms`` apart.
 
 
 class Ticket(NamedTuple):
-    """Identifies one stream of a replica."""
+    """Identifies one stream of a replica. Two tickets may be equal, so compare them with ``is``."""
 
     replica: str
-    number: int
     role: Role
     is_handover: bool
     """Whether the stream gets the partition that another replica had before."""
@@ -42,7 +41,6 @@ class Seats:
         self.reader = reader
         self._last_reader = reader
         self._seats = {} if reader is None else {reader: _Seat(0, None, now)}
-        self._tickets = 0
 
     def __len__(self) -> int:
         return len(self._seats)
@@ -93,9 +91,8 @@ class Seats:
         self.review(now)
         role = self._role_of(replica)
         reads = role < Role.WAITS
-        self._tickets += 1
         is_handover = reads and self._last_reader not in (None, replica)
-        ticket = Ticket(replica, self._tickets, role, is_handover)
+        ticket = Ticket(replica, role, is_handover)
         if reads:
             self._last_reader = replica
         if role is not Role.LEFT:

@@ -6,7 +6,7 @@ from ztransport._broker.wire import Claim
 from ztransport.topics._log.cursor import Cursor
 from ztransport.topics._log.messages import Messages
 from ztransport.topics._log.name import Name
-from ztransport.topics._log.seats import Seats, Ticket
+from ztransport.topics._log.seats import Ticket
 from ztransport.topics._log.skipped import Skipped
 from ztransport.topics._records import NameRecord, PartitionRecord
 
@@ -249,14 +249,13 @@ class Subscribers:
             name.seats.release(ticket, now, for_good=unsubscribes)
             self._leave(name, now, unsubscribes=unsubscribes)
 
-    def review_seats(self, name: Name, now: float) -> Seats | None:
-        """Let the seats of a name expire, and return them if any are left."""
+    def review_seats(self, name: Name, now: float) -> None:
+        """Let the seats of a name expire."""
         if name.seats:
             reader = name.seats.reader
             name.seats.review(now)
             if name.seats.reader != reader:
                 self.changed.add(name.key)
-        return name.seats or None
 
     def begin_run(self) -> None:
         """Record where the partition ends at a broker's start, to recognise a later restore."""
