@@ -24,6 +24,12 @@ def server(manifest: Record) -> str | None:
     return scenario.program or scenario.custom.get("server") or "ztransport"
 
 
+def cipher_suite(manifest: Record) -> str:
+    """Return the cipher suite of a run's variants; empty if the run did not choose one."""
+    suite: str = (manifest.get("negotiated") or {}).get("cipher_suite", "")
+    return suite
+
+
 def workload_description(manifest: Record, workload: str) -> Record:
     """Return the description of one of the user's workloads; empty for a preset."""
     scenario = scenario_of(manifest)

@@ -44,7 +44,7 @@ def line(summary: Summary) -> str:
         _describe_cores(manifest),
         _describe_quota(environments),
         " + ".join(dict.fromkeys(map(processor, environments))),
-        CIPHERS.get(_cipher_suite(manifest)),
+        CIPHERS.get(origin.cipher_suite(manifest)),
         _unusual_key(manifest),
         "profile-guided build" if is_guided(summary) else "",
         coverage.machine(summary),
@@ -71,7 +71,7 @@ def setting(summary: Summary) -> Iterator[str]:
         yield "Clients and servers took turns on one core."
     if (quota := _describe_quota(_environments(manifest))) != _NO_QUOTA:
         yield f"There was a {quota.replace('quota', 'quota of')}."
-    cipher = CIPHERS.get(_cipher_suite(manifest))
+    cipher = CIPHERS.get(origin.cipher_suite(manifest))
     if cipher and cipher != "AES-GCM" and not scenario.program:  # That has `tls_parameters`.
         yield f"The cipher was {cipher}."
     if (key := _unusual_key(manifest)) and not scenario.program:
@@ -101,7 +101,7 @@ def brief_setting(summary: Summary, sweep: Sweep, scenes: Sequence[Scene]) -> li
 
 def tls_parameters(manifest: Record) -> str:
     """Name the cipher, key exchange and key that all variants used; empty if none had TLS."""
-    cipher = CIPHERS.get(_cipher_suite(manifest))
+    cipher = CIPHERS.get(origin.cipher_suite(manifest))
     if not cipher:
         return ""
     names = [cipher.replace("AES-GCM", "AES-128").removesuffix("-GCM")]
@@ -220,12 +220,6 @@ def _environments(manifest: Record) -> list[Record]:
     """Return the environment of each host, or the run's own if it had no `--hosts`."""
     hosts = manifest.get("hosts", {}).values()
     return [host["environment"] for host in hosts] or [manifest["environment"]]
-
-
-def _cipher_suite(manifest: Record) -> str:
-    negotiated = manifest["negotiated"] or {}
-    cipher_suite: str = negotiated.get("cipher_suite", "")
-    return cipher_suite
 
 
 def _describe_network(manifest: Record) -> Iterator[str]:
@@ -426,7 +420,7 @@ def _machine_notes(manifest: Record) -> Iterator[str]:
         yield "CPU time leaves out interrupts on this kernel, so it is too low."
     if scenario.emulated_rtt_s:
         yield "The emulated delay has no loss, bandwidth limit, TCP handshake or slow start."
-    if any(map(_lacks_aes, environments)) and "AES" in _cipher_suite(manifest):
+    if any(map(_lacks_aes, environments)) and "AES" in origin.cipher_suite(manifest):
         yield "The processor has no AES instructions: try --cipher chacha20."
 
 
