@@ -18,7 +18,9 @@ import re
 import shlex
 import subprocess
 import sys
+import tempfile
 import tomllib
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +28,16 @@ ROOT = Path(__file__).resolve().parents[1]
 PROFILES = ROOT / "rust" / "profile"
 REASON = "ZTRANSPORT_WHY_NO_PGO"
 """The extension stores this variable, for the benchmark's manifest and `bench doctor`."""
+SEPARATOR = "\x1f"
+PROBE = {
+    "Cargo.toml": 'package.name = "probe"\nlib.path = "lib.rs"\n[workspace]',
+    "lib.rs": "",
+    "build.rs": """fn main() {
+        let flags = std::env::var("CARGO_ENCODED_RUSTFLAGS").unwrap();
+        std::fs::write("flags", flags).unwrap();
+    }""",
+}
+"""The files of a crate whose build script saves the flags of its build."""
 
 
 class Unguided(Exception):
@@ -126,45 +138,51 @@ def unpacked(target: str) -> Path:
     return path
 
 
-def configured_flags(folder: Path, target: str) -> list[str]:
-    """Return the flags of rustc in the config.toml of a folder."""
-    config = read_toml(folder / "config.toml")
-    tables = config.get("target", {}).get(target, {}), config.get("build", {})
-    flags: str | list[str] = next(
-        (table["rustflags"] for table in tables if "rustflags" in table), []
-    )
-    return flags.split() if isinstance(flags, str) else flags
+def cargos_flags(target: str) -> list[str]:
+    """Return the flags that Cargo would give rustc, from all of its variables and files.
+
+    Stable Cargo tells them only to a build script. Its own `--config` could not add ours, because
+    it uses just the first of four sources that has any flags.
+    """
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        for file, text in PROBE.items():
+            (folder / file).write_text(text, encoding="utf-8")
+        command = ["cargo", "check", "--quiet", "--offline", f"--target={target}"]
+        command += [f"--manifest-path={folder}/Cargo.toml", f"--target-dir={folder}/target"]
+        # The flags may be wrong for an empty library, so only the script's output counts.
+        with suppress(OSError):
+            subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+        if not (folder / "flags").exists():
+            raise Unguided(
+                "Cargo could not run a build script: check `cargo` and its settings, and that "
+                f"programs may run in {folder.parent}"
+            )
+        encoded = (folder / "flags").read_text(encoding="utf-8")
+    return encoded.split(SEPARATOR) if encoded else []
 
 
-def users_flags(target: str) -> list[str]:
-    """Return the flags of rustc that the user has set, in Cargo's order of precedence."""
-    if encoded := os.environ.get("CARGO_ENCODED_RUSTFLAGS"):
-        return encoded.split("\x1f")
-    home = Path(os.environ.get("CARGO_HOME", "~/.cargo")).expanduser()
-    of_target = f"CARGO_TARGET_{target.upper().replace('-', '_')}_RUSTFLAGS"
-    given = os.environ.get("RUSTFLAGS") or os.environ.get(of_target, "")
-    return given.split() or configured_flags(home, target)
-
-
-def with_flags(target: str, *more: str) -> dict[str, str]:
-    """Return the variables of a build with further flags of rustc.
+def with_flags(target: str, flags: list[str]) -> dict[str, str]:
+    """Return the variables of a build with these flags of rustc, and with the project's own.
 
     Only one variable can hold a path with spaces. It replaces all other flags, so it repeats them.
     A named target keeps the flags from build scripts, and gives the same symbols as in the wheels.
     """
-    flags = configured_flags(ROOT / ".cargo", target)
-    flags += [*os.environ.get("CARGO_BUILD_RUSTFLAGS", "").split(), *users_flags(target), *more]
-    return {"CARGO_BUILD_TARGET": target, "CARGO_ENCODED_RUSTFLAGS": "\x1f".join(flags)}
+    own = read_toml(ROOT / ".cargo" / "config.toml").get("build", {}).get("rustflags", [])
+    if SEPARATOR.join(own) not in SEPARATOR.join(flags):
+        flags = [*own, *flags]
+    return {"CARGO_BUILD_TARGET": target, "CARGO_ENCODED_RUSTFLAGS": SEPARATOR.join(flags)}
 
 
 def guided(target: str) -> dict[str, str]:
     """Return the variables of a guided build. Raises `Unguided` if no profile fits."""
-    if any(re.search("profile-(use|generate)", flag) for flag in users_flags(target)):
+    flags = cargos_flags(target)
+    if any(re.search("profile-(use|generate)", flag) for flag in flags):
         return {}
     check_fit(target)
     # Otherwise LLVM warns of each function that was edited, or that differs between Pythons.
     quiet = "-Cllvm-args=-no-pgo-warn-mismatch"
-    return with_flags(target, f"-Cprofile-use={unpacked(target)}", quiet)
+    return with_flags(target, [*flags, f"-Cprofile-use={unpacked(target)}", quiet])
 
 
 def variables(target: str | None = None) -> dict[str, str]:

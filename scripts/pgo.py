@@ -49,7 +49,7 @@ def instrumented(target: str) -> Path:
     """Build the package with counters in its extension, and return the folder that has it."""
     shutil.rmtree(WORK, ignore_errors=True)
     command = ["build", "--release", "--locked", "--auditwheel", "skip", "--out", str(WORK)]
-    variables = guidance.with_flags(target, "-Cprofile-generate")
+    variables = guidance.with_flags(target, [*guidance.cargos_flags(target), "-Cprofile-generate"])
     run(MATURIN, *command, "--interpreter", PYTHON, variables=variables)
     with zipfile.ZipFile(next(WORK.glob("*.whl"))) as wheel:
         wheel.extractall(WORK / "package")

@@ -139,11 +139,22 @@ def test_the_flags_of_the_user_and_of_the_project_are_kept(name, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("table", ["build", "target.{}"])
-def test_the_flags_in_the_users_configuration_are_kept(table, checkout, monkeypatch):
-    (checkout / "config.toml").write_text(f'[{table.format(host())}]\nrustflags = ["-g"]')
-    monkeypatch.setenv("CARGO_HOME", str(checkout))
-    assert "-g" in flags()
+@pytest.mark.parametrize(
+    ("file", "table"),
+    [
+        ("home/config.toml", "build"),
+        ("home/config.toml", "target.{}"),
+        ("home/config", "target.'cfg(unix)'"),
+        ("../.cargo/config.toml", "build"),
+    ],
+)
+def test_the_flags_in_the_users_configuration_are_kept(file, table, checkout, monkeypatch):
+    (checkout / file).parent.mkdir()
+    (checkout / file).write_text(f'[{table.format(host())}]\nrustflags = ["-g"]')
+    monkeypatch.setenv("CARGO_HOME", str(checkout / "home"))
+    found = flags()
+    assert (found.count("-g"), found.count("pyo3_disable_reference_pool")) == (1, 1)
+    assert any(flag.startswith("-Cprofile-use=") for flag in found)
 
 
 @pytest.mark.slow
