@@ -91,6 +91,7 @@ def test_the_shells_own_braces_are_left_alone():
         ("cd old && uv run --project x python echo.py {port} 2>&1 | tee log", "echo.py"),
         ("initdb {dir} && runuser -u db -- postgres -p {port}", "postgres"),
         ("java -Xmx1g -jar shop.jar {port} --password 'a;b'", "shop.jar"),
+        ("java -cp bin/shop.jar:lib/log.jar shop.Main {port}", "shop.jar"),
         ("echo {port} > {dir}/conf\nmosquitto -c {dir}/conf &", "mosquitto"),
         ("python -c 'serve(\"hunter2\")' {port}", "your server"),
         ("serve {port} 'hunter2", "your server"),

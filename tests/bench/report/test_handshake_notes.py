@@ -44,6 +44,12 @@ def test_repeated_requests_are_counted():
     assert "12 requests were repeated" in text_of(run_of(change=adding("tls", repeated=2)))
 
 
+def test_the_page_has_the_size_of_a_reply_without_that_of_its_request():
+    run = run_of(change=lambda line: {"bytes": line["count"] * (128 + 2_000)})
+    run.manifest["scenario"]["custom"]["payload_bytes"] = 128
+    assert "The average reply had a body of 2,000 B." in in_full(evaluate(run))
+
+
 def test_the_other_key_exchange_has_its_usual_name():
     run = run_of()
     run.manifest["negotiated"] = run.manifest["negotiated"] | {"group": "SECP256R1"}
