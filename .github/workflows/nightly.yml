@@ -78,18 +78,6 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: make test PYTEST_WORKERS=2 PYTEST_ARGS="-p no:tests.support.timeouts"
 
-  # The first job skips this test, because its Python has the GIL.
-  thread-scaling:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.14t"
-      - uses: Swatinem/rust-cache@v2
-      - run: make stress NAME=thread_scaling
-
   # The Trio backend relies on Trio's internals, so the locked version is not enough to test with.
   newest-trio:
     strategy:

@@ -1,6 +1,6 @@
 """A real Zeebe client works through an edge over TLS, with a token that it requests itself.
 
-`make test-all` builds the client. tests/stress/edge_sessions runs the session with four others.
+`make test-all` builds the client. tests/stress/edge_upstream runs the session with four others.
 """
 
 from __future__ import annotations

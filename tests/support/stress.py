@@ -27,7 +27,6 @@ OPTIONS: dict[str, dict[str, Any]] = {
     "rounds": {"type": int, "help": "repetitions of the scaling, refusal and cluster tests"},
     "rate": {"type": int, "help": "requests per second in the endurance test"},
     "clients": {"type": int, "help": "number of clients that redial a restarted server"},
-    "contenders": {"type": Path, "help": "environment with nats-py and nats-server"},
 }
 """The stress tests' options. Their defaults are in the tests, which read them through `option`."""
 

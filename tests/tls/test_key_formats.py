@@ -13,7 +13,7 @@ from tests.support.key_formats.cells import LOADS, Cell
 @pytest.mark.parametrize("cell", cells.cells(), ids=lambda cell: cell.name)
 def test_each_key_format_loads_or_is_rejected_as_expected(cell: Cell, tmp_path: Path) -> None:
     outcome = cells.outcome(cell, tmp_path)
-    assert cells.is_expected(cell.expected, outcome.text), outcome.text
+    assert cells.is_expected(cell.expected, outcome), outcome
 
 
 @pytest.mark.slow
@@ -34,5 +34,5 @@ def test_a_world_readable_key_file_logs_a_warning(
 ) -> None:
     cells.write(tmp_path, cells.p256().pem(), mode)
     cell = Cell("", LOADS, None)
-    assert cells.outcome(cell, tmp_path).text == LOADS
+    assert cells.outcome(cell, tmp_path) == LOADS
     assert f"{tmp_path / cells.FILE}: can be read" in caplog.text

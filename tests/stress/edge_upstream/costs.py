@@ -1,35 +1,29 @@
-"""Measures CPU per call and rate of the edge, of nginx's grpc_pass and of a bare grpc.aio server.
+"""Loads proxies with h2load, which sends small CreateProcessInstance calls over TLS.
 
-h2load sends small CreateProcessInstance calls over TLS. The measured process has one core; the load
-and the upstream share the other. Proxies forward in plaintext, once to a grpc.aio server and once
-to a ztransport node, which is fast enough to saturate them.
+The measured process has one core; the load and the upstream share the other. Proxies forward in
+plaintext to a ztransport node, which is fast enough to saturate them.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
-import grpc
 import trio
 
 import ztransport as zt
 from comparisons import h2load
-from tests.stress.edge_upstream.stage import Stage, wait_for_port
-from tests.support.addresses import free_port
+from tests.stress.edge_upstream.stage import Stage
 from tests.support.checks import Checks
-from tests.support.nginx import portable
 from tests.support.tools import ROOT, built
 from ztransport.edge import zeebe
 from ztransport_bench import record
 from ztransport_bench.host.environment import pin
-from ztransport_bench.proxies import nginx
 
 METHOD = f"{zeebe.SERVICE}/CreateProcessInstance"
 OTHER = "shop.Orders/Place"
@@ -45,19 +39,6 @@ MESSAGE = zeebe.CreateProcessInstanceRequest(bpmnProcessId="order", variables='{
 REPLY = zeebe.CreateProcessInstanceResponse(
     bpmnProcessId="order", version=1, processDefinitionKey=1 << 51, processInstanceKey=1 << 52
 ).SerializeToString()
-NGINX = """daemon off; master_process off; pid {port}.pid; error_log stderr; events {{ }}
-http {{
-  access_log off; keepalive_requests 100000000;
-  client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .;
-  scgi_temp_path .;
-  upstream behind {{ server {upstream}; keepalive 128; keepalive_requests 100000000; }}
-  server {{
-    listen 127.0.0.1:{port} ssl; http2 on; ssl_protocols TLSv1.3;
-    ssl_certificate {chain}; ssl_certificate_key {key};
-    location / {{ grpc_pass grpc://behind; }}
-  }}
-}}"""
-BARE = "grpc.aio without a proxy"
 
 
 @dataclass
@@ -70,23 +51,6 @@ class Contender:
     method: str = METHOD
 
 
-async def _aio(*pem: str) -> None:
-    async def reply(*_: object) -> bytes:
-        return REPLY
-
-    service, name = METHOD.split("/")
-    methods = {name: grpc.unary_unary_rpc_method_handler(reply)}
-    server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler(service, methods)])
-    if pem:
-        pair = tuple(Path(file).read_bytes() for file in pem)  # noqa: ASYNC240
-        port = server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([pair]))
-    else:
-        port = server.add_insecure_port("127.0.0.1:0")
-    await server.start()
-    print(f"127.0.0.1:{port}", flush=True)
-    await server.wait_for_termination()
-
-
 async def _node() -> None:
     settings = {"cluster": "c", "node_id": "n", "tls": None, "idle": "sleep"}
     async with zt.open_node("127.0.0.1:0", protocols=("zt/1", "grpc"), **settings) as node:
@@ -95,32 +59,10 @@ async def _node() -> None:
         await trio.sleep_forever()
 
 
-def server(stage: Stage, *arguments: object) -> tuple[int, str]:
-    process = stage.start("server", sys.executable, "-m", __name__, *arguments, PYTHONPATH=ROOT)
-    return process.pid, process.stdout.readline().strip()
-
-
-def _nginx(stage: Stage, upstream: str) -> tuple[int, str]:
-    port = free_port()
-    text = NGINX.format(port=port, upstream=upstream, chain=stage.chain, key=stage.key)
-    text = portable(text, nginx.find())
-    (stage.folder / f"{port}.conf").write_text(text)
-    options = "-p", stage.folder, "-c", f"{port}.conf", "-e", "stderr"
-    process = stage.start("nginx", nginx.find().path, *options)
-    wait_for_port(port, process)
-    return process.pid, f"127.0.0.1:{port}"
-
-
-def _contenders(stage: Stage) -> tuple[list[Contender], str]:
-    contenders = [Contender(BARE, *server(stage, "aio", stage.key, stage.chain))]
-    for name, kind in ("grpc.aio", "aio"), ("a ztransport node", "node"):
-        _, upstream = server(stage, kind)
-        process, edge = stage.secured_edge(upstream, rules=RULES, audit=kind)
-        contenders.append(Contender(f"nginx to {name}", *_nginx(stage, upstream)))
-        contenders.append(Contender(f"edge to {name}", process.pid, edge["address"]))
-    title = "edge to a ztransport node, service other than Zeebe's"
-    contenders.append(Contender(title, process.pid, edge["address"], OTHER))
-    return contenders, stage.authorization(edge["token_url"])
+def upstream(stage: Stage) -> str:
+    """Start a node that answers every call, and return its address."""
+    process = stage.start("server", sys.executable, "-m", __name__, PYTHONPATH=ROOT)
+    return process.stdout.readline().strip()
 
 
 @contextmanager
@@ -167,26 +109,5 @@ def report(harness: h2load.Harness, part: str, versions: str, checks: Checks) ->
     checks.table(f"edge_{part}", h2load.table(found), caption, cells=found["cells"])
 
 
-@contextmanager
-def _servers(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
-    with staged(folder) as (stage, core):
-        many = loads(*_contenders(stage), core)
-        single = {
-            replace(cell, work="1 in flight"): replace(load, connections=1, in_flight=1)
-            for cell, load in many.items()
-        }
-        yield many | single
-
-
-def run(folder: Path, checks: Checks) -> None:
-    """Measure every process with 64 calls in flight and with one, and report the table."""
-    harness = harness_in(folder)
-    harness.compare(lambda: _servers(folder))
-    report(harness, "costs", f"{nginx.find().version} and grpcio {grpc.__version__}", checks)
-
-
 if __name__ == "__main__":
-    if sys.argv[1] == "node":
-        trio.run(_node)
-    else:
-        asyncio.run(_aio(*sys.argv[2:]))
+    trio.run(_node)

@@ -135,7 +135,7 @@ def _servers(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
     with costs.staged(folder) as (stage, core):
         token = _token(stage.folder)
         stage.run("audit", "key", "audit.key")
-        _, upstream = costs.server(stage, "node")
+        upstream = costs.upstream(stage)
         unary = f"--unary={OTHER}", *_audit("unary")
         contenders = [
             _envoy(stage, upstream),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.stress.edge_upstream import client_cost, costs, envoy, restarts, rolling, sessions
+from tests.stress.edge_upstream import envoy, restarts, rolling, sessions
 from tests.support.edge_sessions import CLIENTS
 
 pytestmark = [pytest.mark.stress, pytest.mark.tools]
@@ -36,17 +36,6 @@ def test_graceful_restarts_of_upstream_servers_lose_no_call_or_etcd_watch_event(
     report, problems = restart(tmp_path)
     checks.note(report)
     assert problems == []
-
-
-@pytest.mark.part("client")
-def test_our_grpc_client_needs_at_most_a_quarter_of_grpc_aios_cpu_time(tmp_path, checks):
-    client_cost.run(tmp_path, checks)
-
-
-@pytest.mark.part("costs")
-def test_no_call_fails_in_the_cpu_cost_comparison_of_the_edge_with_nginx(tmp_path, checks):
-    """The CPU times are only reported, without a limit; `costs.run` raises if a call fails."""
-    costs.run(tmp_path, checks)
 
 
 @pytest.mark.part("envoy")

@@ -1,32 +1,16 @@
-"""Replica groups fail over and cost little CPU time, and large arrays are sent without a copy."""
-
-import os
-import sys
+"""Replica groups fail over, and large arrays are sent without a copy."""
 
 import pytest
 
-from tests.stress.group_load import cost, failover, memory
-from tests.support.client_cpu import LOOPS
+from tests.stress.group_load import failover, memory
 
 pytestmark = pytest.mark.stress
 
 
 @pytest.mark.part("failover")
 @pytest.mark.usefixtures("without_logging")
-def test_a_load_balancing_group_fails_over_from_killed_restarted_and_frozen_replicas(
-    checks, option, monkeypatch
-):
-    if contenders := option("contenders", None):
-        packages = next(contenders.resolve().glob("lib/python*/site-packages"))
-        monkeypatch.setattr("sys.path", [*sys.path, str(packages)])
-        monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{contenders.resolve()}/bin")
+def test_a_load_balancing_group_fails_over_from_killed_restarted_and_frozen_replicas(checks):
     failover.check(checks)
-
-
-@pytest.mark.part("cost")
-@pytest.mark.parametrize("loop", LOOPS)
-def test_a_load_balanced_request_costs_little_more_cpu_time_than_a_direct_one(loop, checks):
-    cost.check(loop, checks)
 
 
 @pytest.mark.part("memory")

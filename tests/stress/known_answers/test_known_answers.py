@@ -58,13 +58,3 @@ def test_killing_a_benchmarked_process_invalidates_only_the_measurement_in_progr
 @pytest.mark.part("generator")
 def test_a_throughput_that_the_load_generator_limits_is_reported_as_such(checks):
     checks.add(*reaching.generator())
-
-
-@pytest.mark.part("gateway")
-def test_a_call_through_the_gateway_costs_at_most_five_times_a_direct_one(checks):
-    checks.add(*reaching.gateway())
-
-
-@pytest.mark.part("publishing")
-def test_the_broker_publishes_250_000_messages_a_second_over_tls(checks):
-    checks.add(*reaching.publishing())

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -99,24 +98,14 @@ def is_expected(expected: str, text: str) -> bool:
     return text == LOADS if expected == LOADS else text != LOADS and expected in text
 
 
-@dataclass(frozen=True)
-class Outcome:
-    """The result of loading a key file: `LOADS` or the error text after the path, and the time."""
-
-    text: str
-    seconds: float
-
-
-def outcome(cell: Cell, folder: Path) -> Outcome:
-    """Load a test case's key file. Asserts that any error names the path and quotes no secret."""
+def outcome(cell: Cell, folder: Path) -> str:
+    """Load a key file, and return `LOADS` or the error's text, which must quote no secret."""
     config = cell.prepare(folder)
-    begin = time.perf_counter()
     try:
         config.load()
     except zt.ConfigurationError as error:
-        seconds = time.perf_counter() - begin
-        return Outcome(_reason(error, folder / FILE), seconds)
-    return Outcome(LOADS, time.perf_counter() - begin)
+        return _reason(error, folder / FILE)
+    return LOADS
 
 
 def _reason(error: zt.ConfigurationError, path: Path) -> str:
@@ -191,7 +180,7 @@ def replaced(folder: Path, replace: Callable[[Path, bytes], None]) -> set[str]:
     write(folder, p256().pem())
     cell = Cell("", LOADS, None)
     with replacing(folder, replace):
-        return {outcome(cell, folder).text for _ in range(SWAPS)}
+        return {outcome(cell, folder) for _ in range(SWAPS)}
 
 
 def _supported() -> list[Cell]:
