@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import accumulate
 
-from ztransport_bench.plan.variants import Variant
+from ztransport_bench.plan.variants import PLAIN, Variant
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.record.window import Window
 from ztransport_bench.run import calibration, duration_plan
@@ -40,13 +40,18 @@ third's. The thirds grow with the warm-up, so a slow fall shows too.
 COLD_FACTOR = 1.3
 """A server starts cold if the first third needs this many times the CPU time of the last."""
 FIRST_PROBES = 3
+FIRST_REQUESTS = 1_000
 COMPILING_FACTOR = 2.5
-COMPILED_REQUESTS = 30_000
+COMPILED_REQUESTS = 50_000
 COMPILED_CPU_S = 40.0
-"""A server whose first probes need `COMPILING_FACTOR` times its latest CPU time may compile in
-tiers. Between two tiers, Tomcat's CPU time is level for 8,000 requests, at four times its final
+"""A server whose first requests need `COMPILING_FACTOR` times its latest CPU time may compile in
+tiers. Between two tiers, Tomcat's CPU time is level for 20,000 requests, at three times its final
 value. So such a server has settled only after this many requests, or this CPU time.
 """
+SWING_FACTOR = 1.5
+"""Requests that needed this many times the latest CPU time were not warm, whatever the load's."""
+REQUESTS_PER_CONNECTION = 50
+"""The flood of a server's own TLS has handshakes, because their code must be compiled too."""
 LIMIT_S_MIN = 15.0
 LIMIT_S_MAX = 90.0
 """Without `--duration`, one process may be warmed for the run's time, within these bounds."""
@@ -98,6 +103,9 @@ def flood_of(
     work = profile.work(workload)
     if not work.window_is_fixed:
         work = work.with_in_flight(calibration.start_of_search(work))
+    if calibration.has_pool(work) and variant.listened != PLAIN:
+        requests = work.requests_per_connection or REQUESTS_PER_CONNECTION
+        work = replace(work, requests_per_connection=requests)
     spec = Asked(variant, work, None, PROBE_S, profile.warm_up_s, keeps_connections=True)
     if calibration.has_pool(work) and not work.window_is_fixed:
         # A few requests in flight keep a server busy, but those of a slow page would time out.
@@ -177,6 +185,8 @@ class _Curve:
 
     A position is the number of probes so far. A cost is relative to the load's own CPU time, which
     follows the machine's speed: on a shared machine, that can double from one second to the next.
+    But the load also needs more for each request while it waits for a slow server. That hides most
+    of a compiler's gain, so large factors are judged by the server's microseconds.
     """
 
     def __init__(self, probes: Sequence[Window]) -> None:
@@ -189,6 +199,7 @@ class _Curve:
         self._middle = min(self._position(self._requests / 3), self._end - 2)
         self._last = max(self._middle + 1, self._position(2 * self._requests / 3) - 1)
         self._latest_cost = self._cost(self._last, self._end)
+        self._latest_us = self._us(self._last, self._end)
 
     def _position(self, requests: float) -> int:
         return min(self._end, bisect_left(self._served, requests))
@@ -197,8 +208,13 @@ class _Curve:
         used_us = self._used_us[end] - self._used_us[begin]
         return used_us / (self._load_us[end] - self._load_us[begin])
 
+    def _us(self, begin: int, end: int) -> float:
+        used_us = self._used_us[end] - self._used_us[begin]
+        return used_us / (self._served[end] - self._served[begin])
+
     def _may_compile(self) -> bool:
-        return self._cost(0, FIRST_PROBES) > COMPILING_FACTOR * self._latest_cost
+        first = min(self._position(FIRST_REQUESTS), self._middle)
+        return self._us(0, first) > COMPILING_FACTOR * self._latest_us
 
     def is_hot(self) -> bool:
         """Whether a compiler would have begun its work."""
@@ -210,7 +226,11 @@ class _Curve:
 
     def starts_cold(self) -> bool:
         """Whether the first requests cost clearly more than the latest."""
-        return self._may_compile() or self._cost(0, self._middle) > COLD_FACTOR * self._latest_cost
+        return (
+            self._may_compile()
+            or self._cost(0, FIRST_PROBES) > COMPILING_FACTOR * self._latest_cost
+            or self._cost(0, self._middle) > COLD_FACTOR * self._latest_cost
+        )
 
     def has_settled(self) -> bool:
         """Whether the cost has stopped falling, and is unlikely to fall again."""
@@ -223,6 +243,7 @@ class _Curve:
         """Return twice the requests after which the cost was the latest one, or else all."""
         for begin in range(1, self._last):
             end = self._position(2 * self._served[begin])
-            if self._latest_cost >= SETTLED_SHARE * self._cost(begin, end):
+            is_level = self._latest_cost >= SETTLED_SHARE * self._cost(begin, end)
+            if is_level and self._us(begin, end) < SWING_FACTOR * self._latest_us:
                 return self._served[end]
         return self._requests

@@ -28,10 +28,10 @@ from ztransport_bench.stats.sweep import Sweep
 COUNTS = (*range(1, 100), *range(100, 1_001, 10))
 """The numbers of requests on a connection at which the variants are compared."""
 COMPILED_REQUESTS = 10_000
-COLD_FACTOR = 3
-"""A server whose warm-up takes so many requests compiles its code, and a run has too few handshakes
-to warm theirs. Tomcat's still fall by a third from the 400th to the 4,000th. So a proxy beats such
-a server only if it would also do that with handshakes that cost less by this factor.
+COLD_FACTOR = 2
+"""A server whose warm-up takes so many requests compiles its code, and its handshakes are the last
+to be warm. Tomcat's still fall by a third from the 2,000th to the 5,000th. So a proxy beats such a
+server only if it would also do that with handshakes that cost less by this factor.
 """
 
 

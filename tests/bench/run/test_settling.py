@@ -128,6 +128,20 @@ def test_a_machine_that_gets_faster_is_no_cold_start():
     assert find(flood) == Settling()
 
 
+def test_a_load_that_costs_more_while_it_waits_does_not_hide_a_compiler():
+    served = 0
+
+    def flood():
+        nonlocal served
+        us = next((us for end, us in [(2_000, 600), (40_000, 120)] if served < end), 40)
+        served += (count := round(1e6 * PROBE_S / us))
+        CLOCK.now += PROBE_S
+        costs = {"broker": us, "generator": us / 3 if served > 2_000 else us / 6}
+        return [Window.of(window(load="closed", count=count, costs=costs))]
+
+    assert find(flood).requests > 40_000
+
+
 def test_a_command_that_seems_warm_gets_the_shortest_warm_up_of_the_others():
     found = {"plain": Settling(), "tls": Settling(900), "mtls": Settling(2_000)}
     assert settling.levelled(found) == found | {"plain": Settling(900)}
