@@ -1,7 +1,7 @@
 """A work queue on several brokers, behind a gateway, with gossip and mutual TLS.
 
-docs/guide/broker.md builds it step by step. Jobs live in memory: a broker hands them over on
-SIGTERM, and loses them if it is killed.
+docs/guide/broker.md builds it step by step. A broker keeps its jobs in the file NAME.jobs, and hands
+them to the other brokers on SIGTERM.
 
     python work_queue.py broker|gateway|worker NAME ADDRESS
     python work_queue.py put JOB...
@@ -9,8 +9,10 @@ SIGTERM, and loses them if it is killed.
 
 import math
 import signal
+import sqlite3
 import sys
 from contextlib import suppress
+from typing import NamedTuple
 
 import trio
 
@@ -22,28 +24,58 @@ ATTEMPTS_MAX = 5
 RETRY_SECONDS = 1
 SEEDS = ["127.0.0.1:9001", "127.0.0.1:9002", "127.0.0.1:9003"]
 GATEWAY = "127.0.0.1:9000"
+SCHEMA = """
+    PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = FULL;
+    CREATE TABLE IF NOT EXISTS jobs (number INTEGER PRIMARY KEY, payload BLOB);
+"""
+
+
+class Job(NamedTuple):
+    number: int
+    payload: bytes
+    attempt: int = 1
 
 
 class Queue:
-    """Jobs that wait for a worker."""
+    """Jobs that wait for a worker. Each is on disk until a worker has finished it."""
 
-    def __init__(self, node: zt.Node, nursery: trio.Nursery) -> None:
+    def __init__(self, node: zt.Node, nursery: trio.Nursery, path: str = "") -> None:
         self.name, self.nursery = node.node_id, nursery
-        self.tail, self.head = trio.open_memory_channel[tuple[bytes, int]](math.inf)
+        self.tail, self.head = trio.open_memory_channel[Job](math.inf)
         self.slots: set[tuple[zt.Peer | zt.Group, int]] = set()
         self.unfinished, self.is_open = 0, True
+        self.one_writer = trio.Lock()
+        path = path or f"{self.name}.jobs"
+        self.file = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+        self.file.executescript(SCHEMA)
+        for number, payload in self.file.execute("SELECT * FROM jobs ORDER BY number"):
+            self.tail.send_nowait(Job(number, payload))
+            self.unfinished += 1
         node.handle("put", self.put)
         node.handle("register", lambda message: self.open_slots(message.peer, "job"))
 
-    def put(self, message: zt.Message) -> bytes:
-        """Accept a job. The reply confirms that to the producer."""
+    async def write(self, statement: str, value: object) -> int:
+        """Change the file in a thread, and wait for the disk. Return the newest job's number."""
+        with trio.CancelScope(shield=True):  # The file and the queue must agree.
+            async with self.one_writer:
+                cursor = await trio.to_thread.run_sync(self.file.execute, statement, [value])
+        return cursor.lastrowid or 0
+
+    async def put(self, message: zt.Message) -> bytes:
+        """Store a job. The reply confirms that to the producer."""
         if not self.is_open:
             raise zt.ShuttingDown("this broker is stopping: use another")
         if self.unfinished >= WAITING_MAX:
             raise zt.Overloaded("too many jobs are waiting: try again later")
-        self.tail.send_nowait((message.payload, 1))
+        number = await self.write("INSERT INTO jobs (payload) VALUES (?)", message.payload)
+        self.tail.send_nowait(Job(number, message.payload))
         self.unfinished += 1
         return self.name.encode()
+
+    async def finish(self, job: Job) -> None:
+        await self.write("DELETE FROM jobs WHERE number = ?", job.number)
+        self.unfinished -= 1
 
     def open_slots(self, taker: zt.Peer | zt.Group, subject: str) -> None:
         """Begin to pass jobs to a worker or to other brokers. Repeating it is harmless."""
@@ -54,26 +86,26 @@ class Queue:
 
     async def feed(self, taker: zt.Peer | zt.Group, subject: str, number: int) -> None:
         """Pass on one job at a time. A job without an acknowledgement is queued again."""
-        async for job, attempt in self.head:
+        async for job in self.head:
             try:
-                await taker.request(subject, job, timeout=None)
-                self.unfinished -= 1
+                await taker.request(subject, job.payload, timeout=None)
+                await self.finish(job)
             except zt.Error as error:
                 is_connected = isinstance(taker, zt.Peer) and taker.is_up
                 if not is_connected or isinstance(error, zt.ShuttingDown):
-                    self.tail.send_nowait((job, attempt))
+                    self.tail.send_nowait(job)
                     self.slots.remove((taker, number))
                     return
-                self.nursery.start_soon(self.retry, job, attempt, error)
+                self.nursery.start_soon(self.retry, job, error)
 
-    async def retry(self, job: bytes, attempt: int, error: zt.Error) -> None:
+    async def retry(self, job: Job, error: zt.Error) -> None:
         """Queue a job that a worker has failed, after a pause in which other jobs run."""
-        if attempt < ATTEMPTS_MAX:
+        if job.attempt < ATTEMPTS_MAX:
             await trio.sleep(RETRY_SECONDS)
-            self.tail.send_nowait((job, attempt + 1))
+            self.tail.send_nowait(job._replace(attempt=job.attempt + 1))
         else:
-            print("gave up on", job.decode(errors="replace"), "-", error)
-            self.unfinished -= 1
+            print("gave up on", job.payload.decode(errors="replace"), "-", error)
+            await self.finish(job)
 
     async def close(self, others: zt.Group | None = None) -> None:
         """Refuse new jobs, and give workers and other brokers ten seconds to take the rest."""
@@ -84,7 +116,7 @@ class Queue:
                     self.open_slots(others, "put")
                 await trio.sleep(0.1)
         if self.unfinished:
-            print(self.unfinished, "unfinished jobs may be lost")
+            print(self.unfinished, "unfinished jobs stay on disk for the next start")
 
 
 def start_worker(node: zt.Node, nursery: trio.Nursery) -> None:

@@ -6,7 +6,7 @@ from work_queue import Queue
 
 async def broker(node):
     async with trio.open_nursery() as nursery:
-        Queue(node, nursery)
+        Queue(node, nursery, os.environ["BENCH_VARIANT"] + ".jobs")
         yield
 
 

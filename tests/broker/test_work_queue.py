@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import runpy
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import pairwise
@@ -14,16 +16,21 @@ import pytest
 import trio
 
 import ztransport as zt
+from tests.support.waiting import until
 from ztransport.testing import crash, loopback_cluster
 
 EXAMPLE = Path(__file__).parents[2] / "examples/work_queue.py"
 PAUSE_SECONDS = 0.02
 
 
-async def test_a_worker_keeps_looking_for_brokers_while_none_is_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture(autouse=True)
+def _in_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+
+
+async def test_a_worker_keeps_looking_for_brokers_while_none_is_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     await trio.Path("cluster.key").write_bytes(bytes(range(32)))
     serve = runpy.run_path(str(EXAMPLE))["serve"]
     serve.__globals__.update(SEEDS=[], tls=lambda _: None)
@@ -57,6 +64,7 @@ async def test_a_job_may_wait_and_run_for_any_time() -> None:
             broker = await cook.connect(ada.address)
             for subject in ("put", "register"):
                 await broker.request(subject, b"")
+    queue.file.close()
     assert deadlines == [None]
 
 
@@ -68,6 +76,7 @@ async def queue_and_workers(*names: str) -> AsyncIterator[tuple[Any, ...]]:
         queue = example(ada, nursery)
         yield queue, *[(worker, await worker.connect(ada.address)) for worker in workers]
         nursery.cancel_scope.cancel()
+    queue.file.close()
 
 
 async def finished(queue: Any) -> None:
@@ -120,3 +129,54 @@ async def test_the_loss_of_a_worker_counts_as_no_attempt_of_a_job(end: str) -> N
             crash(cook)
         await finished(queue)
     assert sorted(made) == [b"soup", b"tea"]
+
+
+BROKER = """
+import trio, ztransport as zt
+from work_queue import Queue
+
+async def main():
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="ada", tls=None) as node:
+        async with trio.open_nursery() as nursery:
+            Queue(node, nursery)
+            print(node.address, flush=True)
+            await trio.sleep_forever()
+
+trio.run(main)
+"""
+
+
+@asynccontextmanager
+async def killed_broker(node: zt.Node) -> AsyncIterator[zt.Peer]:
+    """Connect to a broker in another process, which is killed at the end of the block."""
+    command = [sys.executable, "-c", BROKER]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:  # noqa: ASYNC220
+        try:
+            address = await trio.to_thread.run_sync(process.stdout.readline)
+            yield await node.connect(address.strip(), pooled=False)
+        finally:
+            process.kill()
+
+
+@pytest.mark.slow
+async def test_a_killed_broker_keeps_each_confirmed_job_that_is_unfinished(monkeypatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(EXAMPLE.parent), prepend=":")
+    jobs, made = [b"%d" % number for number in range(50)], []
+    async with zt.open_node(None, cluster="c", node_id="cook", tls=None) as cook:
+        cook.handle("job", lambda job: made.append(job.payload))
+        async with killed_broker(cook) as broker:
+            assert await broker.request_many("put", jobs) == [b"ada"] * len(jobs)
+        async with killed_broker(cook) as broker:
+            await broker.request("register", b"")
+            await until(lambda: len(made) == len(jobs))
+    assert sorted(made) == sorted(jobs)
+
+
+async def test_a_finished_job_leaves_the_file() -> None:
+    async with queue_and_workers("cook") as (queue, (cook, broker)):
+        cook.handle("job", lambda _: b"")
+        await broker.request("put", b"tea")
+        assert queue.file.execute("SELECT payload FROM jobs").fetchall() == [(b"tea",)]
+        await broker.request("register", b"")
+        await finished(queue)
+        assert queue.file.execute("SELECT payload FROM jobs").fetchall() == []
