@@ -213,6 +213,8 @@ class _Curve:
         return used_us / (self._served[end] - self._served[begin])
 
     def _may_compile(self) -> bool:
+        if self._cost(0, FIRST_PROBES) > COMPILING_FACTOR * self._latest_cost:
+            return True
         first = min(self._position(FIRST_REQUESTS), self._middle)
         return self._us(0, first) > COMPILING_FACTOR * self._latest_us
 
@@ -226,11 +228,7 @@ class _Curve:
 
     def starts_cold(self) -> bool:
         """Whether the first requests cost clearly more than the latest."""
-        return (
-            self._may_compile()
-            or self._cost(0, FIRST_PROBES) > COMPILING_FACTOR * self._latest_cost
-            or self._cost(0, self._middle) > COLD_FACTOR * self._latest_cost
-        )
+        return self._may_compile() or self._cost(0, self._middle) > COLD_FACTOR * self._latest_cost
 
     def has_settled(self) -> bool:
         """Whether the cost has stopped falling, and is unlikely to fall again."""
