@@ -1,7 +1,7 @@
 """A work queue on several brokers, behind a gateway, with gossip and mutual TLS.
 
-docs/guide/broker.md builds it step by step. A broker keeps its jobs in the file NAME.jobs, and hands
-them to the other brokers on SIGTERM.
+docs/guide/broker.md builds it step by step. A broker keeps its jobs in the file NAME.jobs, and
+hands them to the other brokers on SIGTERM.
 
     python work_queue.py broker|gateway|worker NAME ADDRESS
     python work_queue.py put JOB...
