@@ -32,8 +32,7 @@ ALONE_SECONDS: Final = 5
 
 ALONE: Final = (
     "%s has found no other member for %d s and keeps trying. Its seeds: %s. Unless it is the first "
-    "member, check that one of them runs, has the same cluster name and key, and can be reached. "
-    "A seed of release 0.16 or older also needs the same key_epoch"
+    "member, check that one of them runs, has the same cluster name and key, and can be reached"
 )
 
 REFLECTED: Final = (
