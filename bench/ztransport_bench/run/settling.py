@@ -14,17 +14,21 @@ import time
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from itertools import accumulate
 
 from ztransport_bench.plan.variants import PLAIN, Variant
 from ztransport_bench.plan.workloads import Profile
-from ztransport_bench.record.window import Window
+from ztransport_bench.record.window import Between, Window
 from ztransport_bench.run import calibration, duration_plan
 from ztransport_bench.stats import metrics
 from ztransport_bench.testbed.load_generator import Asked
 
 PROBE_S = 0.1
+PAUSE_S = 0.02
+BUSY_SHARE = 0.2
+"""A compiler with a backlog takes a steady share of the core, so the CPU time is level meanwhile.
+But it also works in the pause before each probe. A warm server uses less than this share of that.
+"""
 HTTP_IN_FLIGHT = 8
 PROBES_MIN = 6
 REQUESTS_MIN = 10_000
@@ -53,7 +57,7 @@ SWING_FACTOR = 1.5
 REQUESTS_PER_CONNECTION = 50
 """The flood of a server's own TLS has handshakes, because their code must be compiled too."""
 LIMIT_S_MIN = 15.0
-LIMIT_S_MAX = 90.0
+LIMIT_S_MAX = 120.0
 """Without `--duration`, one process may be warmed for the run's time, within these bounds."""
 DURATION_S_MIN = 1.5
 """A warm-up has this time even if `--duration` leaves none: a late verdict is better than none."""
@@ -112,7 +116,12 @@ def flood_of(
         trial = measure(replace(spec, warm_up_s=0.0, calls_max=2))
         if all(window.count == 2 for window in trial):
             spec = replace(spec, work=work.with_in_flight(HTTP_IN_FLIGHT))
-    return partial(measure, spec)
+
+    def flood() -> Sequence[Window]:
+        time.sleep(PAUSE_S)
+        return measure(spec)
+
+    return flood
 
 
 def find(flood: Flood, seconds_max: float, *, is_likely_cold: bool = False) -> Settling:
@@ -194,6 +203,7 @@ class _Curve:
         self._served = [0, *accumulate(probe.count for probe in probes)]
         self._used_us = _accumulated_us(probes, "broker")
         self._load_us = _accumulated_us(probes, "generator")
+        self._pauses = [probe.between or Between(0.0, 0.0) for probe in probes]
         self._loaded_s = sum(probe.seconds * (1 - (probe.foreign_share or 0)) for probe in probes)
         self._requests = self._served[-1]
         self._middle = min(self._position(self._requests / 3), self._end - 2)
@@ -211,6 +221,10 @@ class _Curve:
     def _us(self, begin: int, end: int) -> float:
         used_us = self._used_us[end] - self._used_us[begin]
         return used_us / (self._served[end] - self._served[begin])
+
+    def _is_busy(self, begin: int, end: int) -> bool:
+        pauses = self._pauses[begin:end]
+        return sum(one.cpu_s for one in pauses) > BUSY_SHARE * sum(one.seconds for one in pauses)
 
     def _may_compile(self) -> bool:
         if self._cost(0, FIRST_PROBES) > COMPILING_FACTOR * self._latest_cost:
@@ -233,7 +247,7 @@ class _Curve:
     def has_settled(self) -> bool:
         """Whether the cost has stopped falling, and is unlikely to fall again."""
         is_early = self._requests < COMPILED_REQUESTS and self._used_us[-1] < 1e6 * COMPILED_CPU_S
-        if is_early and self._may_compile():
+        if self._may_compile() and (is_early or self._is_busy(self._last, self._end)):
             return False
         return self._latest_cost >= SETTLED_SHARE * self._cost(self._middle, self._last)
 
@@ -242,6 +256,7 @@ class _Curve:
         for begin in range(1, self._last):
             end = self._position(2 * self._served[begin])
             is_level = self._latest_cost >= SETTLED_SHARE * self._cost(begin, end)
-            if is_level and self._us(begin, end) < SWING_FACTOR * self._latest_us:
+            is_cheap = self._us(begin, end) < SWING_FACTOR * self._latest_us
+            if is_level and is_cheap and not self._is_busy(begin, end):
                 return self._served[end]
         return self._requests

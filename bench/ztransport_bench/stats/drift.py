@@ -35,7 +35,9 @@ def variants(manifest: Record, windows: Sequence[Window]) -> list[str]:
     for workload in scenario.workloads:
         own = [window for window in windows if window.workload == workload]
         at_first_rate = _at_first_rate(scenario, own)
-        names.update(_drifting(at_first_rate), _still_compiling(manifest, at_first_rate))
+        names.update(_drifting(at_first_rate))
+        # At a low rate, a compiler finishes within the long windows, and only the others show it.
+        names.update(_still_compiling(manifest, at_first_rate), _still_compiling(manifest, own))
     return [name for name in scenario.variants if name in names]
 
 

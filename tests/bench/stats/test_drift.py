@@ -58,6 +58,13 @@ def test_a_drifting_variant_neither_wins_nor_loses(given):
     assert "the CPU time had not settled, so tomcat may have been measured cold" in text
 
 
+def test_a_compiler_that_shows_only_after_full_load_leaves_no_verdict():
+    run = result_of(warm_ups=WARM_UPS | {"tls": {"requests": 9_000, "is_settled": True}}).run
+    closed = {"load": "closed", "rate_asked": None, "between": {"seconds": 0.4, "cpu_s": 0.1}}
+    windows = [*run.windows, *(line | closed for line in run.windows)]
+    assert set(evaluate(Run(run.path, run.manifest, windows)).main.recommended) == {"tls", NGINX}
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_noise_and_a_drift_that_all_variants_share_leave_the_verdict(seed):
     result = result_of(lambda _, number: 0.8**number, seed, warm_ups=WARM_UPS)
