@@ -54,11 +54,13 @@ value. So such a server has settled only after this many requests, or this CPU t
 """
 SWING_FACTOR = 1.5
 """Requests that needed this many times the latest CPU time were not warm, whatever the load's."""
-REQUESTS_PER_CONNECTION = 50
-"""The flood of a server's own TLS has handshakes, because their code must be compiled too."""
+REQUESTS_PER_CONNECTION = 20
+"""The flood of a server's own TLS has handshakes, because their code must be compiled too.
+Tomcat needs about 5,000 of them, and 100,000 requests.
+"""
 LIMIT_S_MIN = 15.0
-LIMIT_S_MAX = 120.0
-"""Without `--duration`, one process may be warmed for the run's time, within these bounds."""
+LIMIT_S_MAX = 180.0
+"""Without `--duration`, one process may be warmed for twice the run's time, within these bounds."""
 DURATION_S_MIN = 1.5
 """A warm-up has this time even if `--duration` leaves none: a late verdict is better than none."""
 GENERATIONS_S = 120.0
@@ -88,7 +90,7 @@ def limit_s(profile: Profile, generation_s: float, variants: int) -> float:
     With `--duration`, the processes of so many `variants` share the time `generation_s`.
     """
     if not profile.duration_s:
-        return min(LIMIT_S_MAX, max(LIMIT_S_MIN, profile.seconds_expected))
+        return min(LIMIT_S_MAX, max(LIMIT_S_MIN, 2 * profile.seconds_expected))
     processes = profile.starts_per_generation * variants * len(profile.handlers)
     return max(DURATION_S_MIN, generation_s / processes)
 
