@@ -37,6 +37,8 @@ LEVEL_S = 5.0
 seconds. It is judged after so many probes and requests, or else after this time under load, without
 the share that other programs took. Even a short run waits that long, once for each command.
 """
+BUSY_LEVEL_S = 30.0
+"""The same time for a server that works in the pauses. If it stays level, that is no compiler."""
 SETTLED_SHARE = 0.9
 """The CPU time has settled if the last third of the requests needs this share of the middle
 third's. The thirds grow with the warm-up, so a slow fall shows too.
@@ -240,7 +242,8 @@ class _Curve:
 
     def is_level(self) -> bool:
         """Whether a cold start would have shown by now, and has not."""
-        return self._loaded_s >= LEVEL_S and not self.starts_cold()
+        level_s = BUSY_LEVEL_S if self._is_busy(self._last, self._end) else LEVEL_S
+        return self._loaded_s >= level_s and not self.starts_cold()
 
     def starts_cold(self) -> bool:
         """Whether the first requests cost clearly more than the latest."""
@@ -249,7 +252,7 @@ class _Curve:
     def has_settled(self) -> bool:
         """Whether the cost has stopped falling, and is unlikely to fall again."""
         is_early = self._requests < COMPILED_REQUESTS and self._used_us[-1] < 1e6 * COMPILED_CPU_S
-        if self._may_compile() and (is_early or self._is_busy(self._last, self._end)):
+        if (is_early and self._may_compile()) or self._is_busy(self._last, self._end):
             return False
         return self._latest_cost >= SETTLED_SHARE * self._cost(self._middle, self._last)
 

@@ -143,14 +143,20 @@ def test_a_load_that_costs_more_while_it_waits_does_not_hide_a_compiler():
 
 
 def test_a_level_cost_has_not_settled_while_the_server_works_in_the_pauses():
-    process = Process(lambda served: 9_000 if served < 100 else 900 if served < 70_000 else 150)
+    process = Process(lambda served: 900 if served < 20_000 else 150)
 
     def flood():
-        process.facts["between"] = {"seconds": 0.02, "cpu_s": 0.02 * (process.served < 70_000)}
+        process.facts["between"] = {"seconds": 0.02, "cpu_s": 0.02 * (process.served < 20_000)}
         return process.flood()
 
     found = find(flood)
-    assert (found.requests > 70_000, found.is_settled) == (True, True)
+    assert (found.requests > 20_000, found.is_settled) == (True, True)
+
+
+def test_a_server_that_always_works_in_the_background_needs_no_warm_up():
+    process = Process(lambda _: 900, between={"seconds": 0.02, "cpu_s": 0.02})
+    assert find(process.flood) == Settling()
+    assert process.probes * PROBE_S == pytest.approx(settling.BUSY_LEVEL_S, abs=1)
 
 
 def test_a_command_that_seems_warm_gets_the_shortest_warm_up_of_the_others():
