@@ -46,16 +46,14 @@ third's. The thirds grow with the warm-up, so a slow fall shows too.
 COLD_FACTOR = 1.3
 """A server starts cold if the first third needs this many times the CPU time of the last."""
 FIRST_PROBES = 3
-FIRST_REQUESTS = 1_000
 COMPILING_FACTOR = 2.5
 COMPILED_REQUESTS = 50_000
 COMPILED_CPU_S = 40.0
-"""A server whose first requests need `COMPILING_FACTOR` times its latest CPU time may compile in
-tiers. Between two tiers, Tomcat's CPU time is level for 20,000 requests, at three times its final
-value. So such a server has settled only after this many requests, or this CPU time.
+"""A server may compile in tiers if its first probes need `COMPILING_FACTOR` times its latest CPU
+time, or if it worked only in the early pauses. Between two tiers, Tomcat's CPU time is level for
+20,000 requests, at three times its final value. So such a server has settled only after this many
+requests, or this CPU time.
 """
-SWING_FACTOR = 1.5
-"""Requests that needed this many times the latest CPU time were not warm, whatever the load's."""
 REQUESTS_PER_CONNECTION = 20
 """The flood of a server's own TLS has handshakes, because their code must be compiled too.
 Tomcat needs about 5,000 of them, and 100,000 requests.
@@ -198,8 +196,6 @@ class _Curve:
 
     A position is the number of probes so far. A cost is relative to the load's own CPU time, which
     follows the machine's speed: on a shared machine, that can double from one second to the next.
-    But the load also needs more for each request while it waits for a slow server. That hides most
-    of a compiler's gain, so large factors are judged by the server's microseconds.
     """
 
     def __init__(self, probes: Sequence[Window]) -> None:
@@ -213,7 +209,6 @@ class _Curve:
         self._middle = min(self._position(self._requests / 3), self._end - 2)
         self._last = max(self._middle + 1, self._position(2 * self._requests / 3) - 1)
         self._latest_cost = self._cost(self._last, self._end)
-        self._latest_us = self._us(self._last, self._end)
 
     def _position(self, requests: float) -> int:
         return min(self._end, bisect_left(self._served, requests))
@@ -222,10 +217,6 @@ class _Curve:
         used_us = self._used_us[end] - self._used_us[begin]
         return used_us / (self._load_us[end] - self._load_us[begin])
 
-    def _us(self, begin: int, end: int) -> float:
-        used_us = self._used_us[end] - self._used_us[begin]
-        return used_us / (self._served[end] - self._served[begin])
-
     def _is_busy(self, begin: int, end: int) -> bool:
         pauses = self._pauses[begin:end]
         return sum(one.cpu_s for one in pauses) > BUSY_SHARE * sum(one.seconds for one in pauses)
@@ -233,8 +224,7 @@ class _Curve:
     def _may_compile(self) -> bool:
         if self._cost(0, FIRST_PROBES) > COMPILING_FACTOR * self._latest_cost:
             return True
-        first = min(self._position(FIRST_REQUESTS), self._middle)
-        return self._us(0, first) > COMPILING_FACTOR * self._latest_us
+        return self._is_busy(0, self._middle) and not self._is_busy(self._last, self._end)
 
     def is_hot(self) -> bool:
         """Whether a compiler would have begun its work."""
@@ -261,7 +251,6 @@ class _Curve:
         for begin in range(1, self._last):
             end = self._position(2 * self._served[begin])
             is_level = self._latest_cost >= SETTLED_SHARE * self._cost(begin, end)
-            is_cheap = self._us(begin, end) < SWING_FACTOR * self._latest_us
-            if is_level and is_cheap and not self._is_busy(begin, end):
+            if is_level and not self._is_busy(begin, end):
                 return self._served[end]
         return self._requests

@@ -137,7 +137,9 @@ def test_a_load_that_costs_more_while_it_waits_does_not_hide_a_compiler():
         served += (count := round(1e6 * PROBE_S / us))
         CLOCK.now += PROBE_S
         costs = {"broker": us, "generator": us / 3 if served > 2_000 else us / 6}
-        return [Window.of(window(load="closed", count=count, costs=costs) | {"seconds": PROBE_S})]
+        pause = {"seconds": 0.02, "cpu_s": 0.02 * (served < 40_000)}
+        line = window(load="closed", count=count, costs=costs)
+        return [Window.of(line | {"seconds": PROBE_S, "between": pause})]
 
     assert find(flood).requests > 40_000
 
