@@ -35,6 +35,13 @@ def test_a_server_that_ends_connections_is_named(reopened, share, after):
         assert f"uvicorn ended a connection after {after}." in text
 
 
+def test_sustained_load_tells_the_limit_that_short_windows_rarely_reach():
+    run = run_of(change=adding("tls", opened=1, reopened=1))
+    last = next(line for line in reversed(run.windows) if line.get("reopened"))
+    run.windows.append(last | {"unbroken": True, "opened": 4, "reopened": 4})
+    assert "uvicorn ended a connection after about 25 requests." in text_of(run)
+
+
 @pytest.mark.parametrize(("variant", "reopened"), [("tls", 0), (NGINX, 5)])
 def test_the_server_is_not_blamed_for_a_growing_pool_or_for_its_proxy(variant, reopened):
     assert "ended" not in text_of(run_of(change=adding(variant, opened=5, reopened=reopened)))
