@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.bench_http import NGINX, run_of, text_of
 from tests.support.bench_results import in_full
+from ztransport_bench.record import Run
 from ztransport_bench.result import evaluate
 
 
@@ -40,6 +41,8 @@ def test_sustained_load_tells_the_limit_that_short_windows_rarely_reach():
     last = next(line for line in reversed(run.windows) if line.get("reopened"))
     run.windows.append(last | {"unbroken": True, "opened": 4, "reopened": 4})
     assert "uvicorn ended a connection after about 25 requests." in text_of(run)
+    run.windows[-1] = run.windows[-1] | {"count": 20_000, "sent": 20_000}
+    assert "ended" not in text_of(Run(run.path, run.manifest, run.windows))
 
 
 @pytest.mark.parametrize(("variant", "reopened"), [("tls", 0), (NGINX, 5)])
