@@ -217,6 +217,10 @@ class _Curve:
         used_us = self._used_us[end] - self._used_us[begin]
         return used_us / (self._load_us[end] - self._load_us[begin])
 
+    def _us(self, begin: int, end: int) -> float:
+        used_us = self._used_us[end] - self._used_us[begin]
+        return used_us / (self._served[end] - self._served[begin])
+
     def _is_busy(self, begin: int, end: int) -> bool:
         pauses = self._pauses[begin:end]
         return sum(one.cpu_s for one in pauses) > BUSY_SHARE * sum(one.seconds for one in pauses)
@@ -237,7 +241,11 @@ class _Curve:
 
     def starts_cold(self) -> bool:
         """Whether the first requests cost clearly more than the latest."""
-        return self._may_compile() or self._cost(0, self._middle) > COLD_FACTOR * self._latest_cost
+        if self._may_compile():
+            return True
+        # The load's own CPU time also varies with how many replies it gets at once.
+        is_dearer = self._us(0, self._middle) > COLD_FACTOR * self._us(self._last, self._end)
+        return is_dearer and self._cost(0, self._middle) > COLD_FACTOR * self._latest_cost
 
     def has_settled(self) -> bool:
         """Whether the cost has stopped falling, and is unlikely to fall again."""

@@ -118,12 +118,14 @@ def test_a_busy_machine_or_another_cold_command_gives_a_cold_start_more_time_to_
     assert settling.find(Process(cost).flood, 60, is_likely_cold=True).requests >= COMPILED_AT
 
 
-def test_a_machine_that_gets_faster_is_no_cold_start():
+@pytest.mark.parametrize("early", [(1_000, 200), (500, 60)], ids=["slower machine", "cheaper load"])
+def test_a_cost_that_falls_only_in_microseconds_or_only_relatively_is_no_cold_start(early):
     def flood():
-        factor = 2 if CLOCK.now < 3 else 1
+        server_us, load_us = early if CLOCK.now < 1.5 else (500, 100)
         CLOCK.now += PROBE_S
-        costs = {"broker": 500 * factor, "generator": 100 * factor}
-        return [Window.of(window(load="closed", count=200 // factor, costs=costs))]
+        costs = {"broker": server_us, "generator": load_us}
+        line = window(load="closed", count=round(1e6 * PROBE_S / server_us), costs=costs)
+        return [Window.of(line | {"seconds": PROBE_S})]
 
     assert find(flood) == Settling()
 
