@@ -122,6 +122,14 @@ def test_a_variant_that_failed_at_the_rate_is_not_advised_for_any_count():
     assert "Use TLS in uvicorn." in text_of(run)
 
 
+def test_a_verdict_without_enough_blocks_for_a_break_even_holds_only_for_kept_connections():
+    run = made()
+    windows = [line for line in run.windows if line["load"] != "connect" or line["block"] < 3]
+    assert "On kept connections, use TLS in uvicorn." in text_of(
+        Run(run.path, run.manifest, windows)
+    )
+
+
 def test_a_server_that_compiles_loses_only_where_warmer_handshakes_would_too():
     run = made(NEW_US | {"tls": 9_000})
     usual = found_in(run)

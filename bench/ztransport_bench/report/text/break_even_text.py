@@ -31,8 +31,13 @@ def with_break_evens(verdict: str, judged: Judged) -> str:
 
 
 def qualifies(judged: Judged) -> bool:
-    """Whether the verdict speaks of the requests on a connection."""
-    return any(found.has_verdict for found in judged.evidence.break_evens.values())
+    """Whether the verdict speaks of the requests on a connection.
+
+    One from the closed loop does so even if the rate has too few usable blocks for a break-even.
+    """
+    evidence = judged.evidence
+    is_chosen = evidence.choice.has_verdict
+    return any(found.has_verdict or is_chosen for found in evidence.break_evens.values())
 
 
 def _clauses(found: BreakEven, tls_owner: str) -> list[str]:
