@@ -216,7 +216,7 @@ BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
 }
 """By program: the tool that it needs, its build function, and its sources. Folders are copied."""
 
-FOR_TABLE = ("zeebe-java", "camunda-java", "camunda-node", "zbctl", "keycloak", "h2load")
+FOR_TABLE = ("zeebe-java", "camunda-java", "camunda-node", "zbctl", "keycloak")
 """The programs that only `make stress` needs. They take minutes, so only `--all` builds them."""
 
 

@@ -1,7 +1,6 @@
-"""Service resumes after an outage. tests/stress/recovery runs the whole table."""
+"""Service resumes after an outage. tests/stress/recovery has the table of outages."""
 
 import asyncio
-import random
 from contextlib import AsyncExitStack, suppress
 
 import anyio
@@ -11,32 +10,10 @@ import trio
 import ztransport as zt
 from tests.support import roles
 from tests.support.links import linked
-from tests.support.recovery.rows import ROWS, Row
-from tests.support.recovery.table import run_table
 from tests.support.waiting import until
 from ztransport.pubsub import publish, subscribe
 
 pytestmark = pytest.mark.slow
-
-SEED = 12
-ALWAYS = [
-    Row("publisher", "serial cancel", "broker", "restart", True, 0),
-    Row("publisher", "steady cancel", "broker", "restart", True, 30),
-    Row("group publisher", "steady cancel", "broker", "kill", True, 30),
-    Row("publisher", "steady timeout", "gateway", "restart", True, 300),
-    Row("publisher", "steady cancel", "broker", "kill", True, 300),
-    Row("publisher", "steady impatient", "gateway", "kill", True, 300),
-    Row("group publisher", "steady timeout", "gateway", "kill", True, 300),
-    Row("group publisher", "steady cancel", "broker", "restart", True, 300),
-    Row("subscriber", "polling", "gateway", "restart", False, 300),
-    Row("group subscriber", "polling", "broker", "restart", True, 300),
-]
-
-
-def test_service_resumes_in_a_sample_of_the_table():
-    rows = list(dict.fromkeys([*ALWAYS, *random.Random(SEED).sample(ROWS, 38)]))
-    missed = [str(result) for result in run_table(rows, at_once=8) if not result.is_met]
-    assert not missed, f"seed {SEED}"
 
 
 async def publish_impatiently(gateway):

@@ -9,7 +9,6 @@ import time
 import grpc
 import pytest
 
-from tests.stress.edge_upstream import sessions
 from tests.stress.edge_upstream.stage import SECONDS_MAX, Stage, wait_for_port
 from tests.support.addresses import free_port
 from tests.support.tools import built
@@ -44,10 +43,6 @@ calls = ["etcdserverpb.KV/Put", "etcdserverpb.KV/Range", "etcdserverpb.Watch/Wat
 
 def run(*command):
     return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
-
-
-def test_pyzeebe_gets_a_token_from_the_edge_and_completes_its_jobs(tmp_path):
-    assert sessions.with_token_endpoint("pyzeebe", tmp_path) == ""
 
 
 def test_grpc_go_interop_cases_pass_through_the_edge(tmp_path):

@@ -1,5 +1,6 @@
-"""The stress tests' pytest plugin runs them only on request, and fails a missed limit."""
+"""The stress tests' pytest plugin gives them their scale, and fails a missed bound."""
 
+import importlib
 import json
 import os
 import subprocess
@@ -7,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.support.stress import FOLDER
 from tests.support.tree import ROOT
 
 pytestmark = pytest.mark.slow
@@ -16,7 +18,8 @@ import pytest
 
 from tests.support.checks import markdown
 
-def test_quick(): pass
+def test_timing(checks, scale): checks.at_most("delay", scale(2, 1), 1, "s")
+def test_count(checks, scale): checks.exactly("lost", scale(1, 0), 0)
 
 @pytest.mark.stress
 @pytest.mark.part("met")
@@ -48,26 +51,27 @@ def run(tmp_path):
     return run
 
 
-def test_stress_tests_run_only_if_pytests_m_option_names_the_stress_marker(run):
-    status, tests = run("-m", "not tools")
-    assert (status, list(tests)) == (0, ["test_quick"])
+def test_the_small_scale_enforces_counts_but_no_timing_and_leaves_out_the_marked_cases(run):
+    _, tests = run()
+    outcomes = {name: test["outcome"] for name, test in tests.items()}
+    assert outcomes == {"test_timing": "passed", "test_count": "failed"}
 
 
 def test_a_stress_test_that_exceeds_a_limit_fails_only_after_its_other_measurements(run):
-    status, tests = run("-m", "stress")
+    status, tests = run("--full-scale")
     assert status == pytest.ExitCode.TESTS_FAILED
-    assert [test["outcome"] for test in tests.values()] == ["passed", "failed"]
+    assert [test["outcome"] for test in tests.values()] == ["passed", "passed", "passed", "failed"]
     assert [finding["met"] for finding in tests["test_missed"]["findings"]] == [False, True]
 
 
 def test_the_only_option_selects_stress_tests_by_short_name_and_rejects_an_unknown_name(run):
-    assert run("-m", "stress", "--only=typo") == (pytest.ExitCode.USAGE_ERROR, {})
-    status, tests = run("-m", "stress", "--only=met")
+    assert run("--full-scale", "--only=typo") == (pytest.ExitCode.USAGE_ERROR, {})
+    status, tests = run("--full-scale", "--only=met")
     assert (status, list(tests)) == (0, ["test_met"])
 
 
 def test_the_record_joins_the_rows_of_tables_that_name_the_same_mark(run, tmp_path):
-    run("-m", "stress", "--only=met")
+    run("--full-scale", "--only=met")
     table = "| Loop | s |\n|---|---:|\n| trio | 1 |\n| uvloop | 1 |\n\nOne run."
     assert json.loads((tmp_path / "record.json").read_text())["tables"] == {"delays": table}
 
@@ -81,3 +85,10 @@ def test_the_stress_command_lifts_the_time_limit_of_ordinary_tests(tmp_path):
     variables = {**os.environ, "PYTHONPATH": str(tmp_path)}
     ran = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, check=True)
     assert b"limit 0.0\n" in ran.stdout
+
+
+@pytest.mark.parametrize("folder", sorted(path.name for path in FOLDER.glob("[a-z]*")))
+def test_every_module_of_a_stress_test_can_be_imported(folder):
+    """The small scale does not start every program."""
+    for path in (FOLDER / folder).glob("*.py"):
+        assert importlib.import_module(f"tests.stress.{folder}.{path.stem}").__doc__

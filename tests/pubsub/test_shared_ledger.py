@@ -1,18 +1,6 @@
-"""Replicas as processes, over mutual TLS. tests/stress/sharing has many more events."""
+"""The ledger of tests/stress/sharing finds what it should."""
 
-import pytest
-
-from tests.support.sharing import scenes
 from tests.support.sharing.ledger import Ledger
-
-SEED = 0
-
-
-@pytest.mark.slow
-def test_deploys_and_kills_of_servers_lose_repeat_and_reorder_nothing(tmp_path):
-    found = scenes.play(tmp_path, scenes.events, {"deploys": 4, "kills of servers": 2}, SEED)
-    assert found["handovers"]
-    assert not any(found[fault] for fault in scenes.FAULTS), f"seed {SEED}: {found}"
 
 
 def test_the_ledger_counts_each_kind_of_fault(tmp_path, monkeypatch):

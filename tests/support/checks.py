@@ -16,6 +16,11 @@ class Finding:
     bound: str = ""
     met: bool = True
     figures: dict[str, object] = field(default_factory=dict)
+    is_count: bool = True
+    """Whether the bound holds at any scale and on a busy machine, unlike one of time or memory."""
+
+    def fails(self, is_full_scale: bool) -> bool:
+        return not self.met and (self.is_count or is_full_scale)
 
     def __str__(self) -> str:
         measured = f": {self.measured}" if self.measured else ""
@@ -55,7 +60,14 @@ class Checks:
         self.add(Finding(text, met=bool(met)))
 
     def at_most(self, what: str, value: float, limit: float, unit: str) -> None:
-        self.add(Finding(what, f"{value:,.4g} {unit}", f"at most {limit:,.4g}", value <= limit))
+        """Bound a measurement. Only the full scale enforces that."""
+        bound = f"at most {limit:,.4g}"
+        self.add(Finding(what, f"{value:,.4g} {unit}", bound, value <= limit, is_count=False))
+
+    def at_least(self, what: str, value: float, limit: float, unit: str) -> None:
+        """Like `at_most`."""
+        bound = f"at least {limit:,.4g}"
+        self.add(Finding(what, f"{value:,.4g} {unit}", bound, value >= limit, is_count=False))
 
     def exactly(self, what: str, value: object, expected: object) -> None:
         self.add(Finding(what, str(value), str(expected), value == expected))

@@ -18,7 +18,7 @@ def _is_kept(record):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item):
     logger = logging.getLogger("ztransport")
-    if not (item.get_closest_marker("stall_warnings") or item.get_closest_marker("stress")):
+    if not (item.get_closest_marker("stall_warnings") or item.config.getoption("full_scale")):
         logger.addFilter(_is_kept)
     try:
         return (yield)

@@ -1,7 +1,8 @@
-"""The pytest plugin for the long tests in tests/stress.
+"""The pytest plugin that gives tests their scale, and that records the long ones of tests/stress.
 
-Tests marked `stress` are deselected unless the `-m` expression names that marker. The marker `part`
-gives a test a short name, by which `--only` and ``python -m tests.stress NAME PART`` select it.
+With `--full-scale`, the fixture `scale` chooses a test's full sizes, all bounds of `checks` hold,
+and the cases with the marker `stress` run too. The marker `part` gives a test a short name, by
+which `--only` and ``python -m tests.stress NAME PART`` select it.
 """
 
 from __future__ import annotations
@@ -18,31 +19,34 @@ from typing import Any
 import pytest
 
 from tests.support.checks import Checks
+from tests.support.tiers import Scale
+from tests.support.tree import ROOT
 
 OPTIONS: dict[str, dict[str, Any]] = {
     "only": {"metavar": "NAME,...", "help": "run only the tests with these short names"},
     "record": {"type": Path, "help": "write the outcomes and measurements to this JSON file"},
-    "minutes": {"type": float, "help": "duration of a test that can run for any time"},
-    "seed": {"type": int, "help": "first seed of the delivery model; seed of the attacks' garbage"},
-    "rounds": {"type": int, "help": "repetitions of the scaling, refusal and cluster tests"},
-    "rate": {"type": int, "help": "requests per second in the endurance test"},
-    "clients": {"type": int, "help": "number of clients that redial a restarted server"},
+    "seed": {"type": int, "default": 0, "help": "the seed of the tests' random choices"},
 }
-"""The stress tests' options. Their defaults are in the tests, which read them through `option`."""
+FOLDER = ROOT / "tests/stress"
 
 _RESULTS = pytest.StashKey[list[dict[str, object]]]()
 _STEAL = pytest.StashKey[Any]()
 
 
 def add_options(parser: pytest.Parser) -> None:
-    group = parser.getgroup("stress", "stress tests (pytest -m stress)")
+    group = parser.getgroup("stress", "long tests")
+    group.addoption("--full-scale", action="store_true", help="run tests as `make stress` does")
     for name, settings in OPTIONS.items():
         group.addoption(f"--{name}", **settings)
 
 
+def is_long(item: pytest.Item) -> bool:
+    return item.path.is_relative_to(FOLDER)
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if "stress" not in config.getoption("markexpr"):
+    if not config.getoption("full_scale"):
         _deselect(config, items, {item for item in items if item.get_closest_marker("stress")})
     if only := config.getoption("only"):
         wanted, known = only.split(","), dict.fromkeys(filter(None, map(_part, items)))
@@ -50,10 +54,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             choices = f"choose from {', '.join(known)}" if known else "these tests have none"
             raise pytest.UsageError(f"no test has the short name {unknown[0]}: {choices}")
         _deselect(config, items, {item for item in items if _part(item) not in wanted})
-    for item in items:
-        if item.get_closest_marker("stress"):
-            # Stress tests that attack or kill processes leave sockets and pipes unclosed.
-            item.add_marker(pytest.mark.filterwarnings("ignore::ResourceWarning"))
+    for item in filter(is_long, items):
+        # Tests that attack or kill processes leave sockets and pipes unclosed.
+        item.add_marker(pytest.mark.filterwarnings("ignore::ResourceWarning"))
 
 
 def _part(item: pytest.Item) -> str | None:
@@ -75,7 +78,7 @@ def _findings(item: pytest.Item) -> list[Any]:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
     """Fail a stress test that has run to its end, if one of its `checks` was not met."""
-    if not item.get_closest_marker("stress"):
+    if not (is_long(item) or "checks" in item.fixturenames):
         return (yield)
     from ztransport_bench.record.file import StealMeter
 
@@ -83,7 +86,8 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
     print()  # end pytest's line with the test's name, before the test prints
     result = yield
     gc.collect()  # free unclosed sockets while ResourceWarning is still ignored
-    if missed := [str(finding) for finding in _findings(item) if not finding.met]:
+    is_full = item.config.getoption("full_scale")
+    if missed := [str(finding) for finding in _findings(item) if finding.fails(is_full)]:
         pytest.fail("\n".join(missed), pytrace=False)
     return result
 
@@ -118,7 +122,7 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
         if sys.orig_argv[1:2] == ["-m"]:  # the command as typed, without absolute paths
             command = ["python", *sys.orig_argv[1:]]
         body = {"tests": results} | ({"tables": tables} if (tables := _tables(results)) else {})
-        seed, steal = config.getoption("seed") or 0, config.stash.get(_STEAL, None)
+        seed, steal = config.getoption("seed"), config.stash.get(_STEAL, None)
         record.write(path, record.create("stress", command, seed, body, steal))
         terminalreporter.write_line(f"The record is {path}.")
 
@@ -129,14 +133,13 @@ def checks() -> Checks:
 
 
 @pytest.fixture(scope="session")
-def option(pytestconfig: pytest.Config) -> Any:
-    """A function that returns the value of one of `OPTIONS`, or the given default."""
+def scale(pytestconfig: pytest.Config) -> Scale:
+    return Scale(pytestconfig.getoption("full_scale"))
 
-    def value(name: str, default: Any) -> Any:
-        given = pytestconfig.getoption(name)
-        return default if given is None else given
 
-    return value
+@pytest.fixture(scope="session")
+def seed(pytestconfig: pytest.Config) -> int:
+    return pytestconfig.getoption("seed")
 
 
 @pytest.fixture

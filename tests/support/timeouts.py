@@ -26,7 +26,7 @@ DEFAULTS = [
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item):
-    if item.get_closest_marker("default_timeouts") or item.get_closest_marker("stress"):
+    if item.get_closest_marker("default_timeouts") or item.config.getoption("full_scale"):
         return (yield)
     with pytest.MonkeyPatch.context() as patch:
         for defaults in DEFAULTS:

@@ -7,6 +7,7 @@ tasks and memory return to their baseline, and nothing was written to standard e
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Iterator
@@ -122,9 +123,9 @@ def _check_control(case: Case, conditions: Conditions) -> None:
     if during["p99_ms"] is None or case.quiet["p99_ms"] is None:
         case.checks.check("the control client got no reply", met=False)
         return
-    text = f"control p99 {during['p99_ms']:.1f} ms (quiet {case.quiet['p99_ms']:.1f})"
-    met = during["p99_ms"] <= case.p99_limit_ms or conditions.stalls_control
-    case.checks.check(text, met)
+    limit_ms = math.inf if conditions.stalls_control else case.p99_limit_ms
+    what = f"control p99 (quiet {case.quiet['p99_ms']:.1f} ms)"
+    case.checks.at_most(what, during["p99_ms"], limit_ms, "ms")
 
 
 def _check_memory(checks: Checks, rise: int) -> None:

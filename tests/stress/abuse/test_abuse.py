@@ -5,7 +5,6 @@ server runs on core 0 and the attackers on core 1.
 """
 
 import os
-import secrets
 
 import pytest
 
@@ -27,8 +26,7 @@ from tests.stress.abuse import (
 from tests.stress.abuse.cases import Conditions
 from tests.stress.abuse.invariants import monitored
 from tests.stress.abuse.stage import ATTACKER_CORE, Control, Stage
-
-pytestmark = pytest.mark.stress
+from tests.support.tiers import parts
 
 ATTACKS = (
     connections.silent_sockets,
@@ -98,11 +96,8 @@ def stage(tmp_path_factory):
 
 
 @pytest.mark.usefixtures("many_descriptors")
-@pytest.mark.parametrize(
-    "attack", [pytest.param(one, marks=pytest.mark.part(one.__name__)) for one in ATTACKS]
-)
-def test_the_server_keeps_serving_and_recovers_from_an_attack(attack, stage, checks, option):
-    seed = option("seed", secrets.randbits(32))
+@pytest.mark.parametrize("attack", parts(ATTACKS, in_ci=["half_close"]))
+def test_the_server_keeps_serving_and_recovers_from_an_attack(attack, stage, checks, seed):
     checks.note(f"seed {seed}")
     with stage, monitored(stage, CONDITIONS.get(attack, Conditions()), checks, seed) as case:
         attack(case)

@@ -11,10 +11,10 @@ import pytest
 import ztransport as zt
 from tests.support import children
 from tests.support.addresses import own_loopback
-
-pytestmark = pytest.mark.stress
+from tests.support.tiers import parts
 
 SERVICES = ("back", "middle", "front")
+REPLICAS = {"pooled_peers": 1, "groups": 2}
 CALLERS = 16
 CALLS_BETWEEN_RESTARTS = 200
 WORK_SECONDS = 0.01
@@ -108,15 +108,16 @@ async def call_during_restarts(addresses, restarted):
     return outcomes
 
 
-@pytest.mark.parametrize("count", [1, 2], ids=["pooled_peers", "groups"])
+@pytest.mark.parametrize("callers", parts(REPLICAS, in_ci=["pooled_peers"]))
 @pytest.mark.usefixtures("without_logging")
-def test_restarting_each_service_of_a_chain_fails_no_call_and_repeats_none(count, checks, option):
+def test_restarting_each_service_of_a_chain_fails_no_call_and_repeats_none(callers, checks, scale):
+    count = REPLICAS[callers]
     with ExitStack() as processes:
         replicas, addresses = [], []
         for name in SERVICES:
             replicas += [Replica(processes, name, addresses) for _ in range(count)]
             addresses = [replica.address for replica in replicas[-count:]]
-        restarted = replicas * option("rounds", 3)
+        restarted = replicas * scale(1, 3)
         outcomes = Counter(asyncio.run(call_during_restarts(addresses, restarted)))
         for replica in reversed(replicas):
             replica.stop()

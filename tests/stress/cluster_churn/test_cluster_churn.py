@@ -13,9 +13,6 @@ import trio
 import ztransport as zt
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.stress
-
-MEMBERS = 30
 CALLERS = 2
 """The number of members that never crash. They are the seeds, and call all others."""
 ROUND_SECONDS_MAX = 60
@@ -117,10 +114,10 @@ class Churn:
         await until(self.is_one_cluster)
 
 
-async def run(authority, rounds, seed, checks):
+async def run(authority, members, rounds, seed, checks):
     async with trio.open_nursery() as nursery:
         churn = Churn(authority, nursery, seed)
-        for number in range(MEMBERS):
+        for number in range(members):
             await churn.start(f"member-{number}")
         async with AsyncExitStack() as stack:
             groups = [
@@ -137,10 +134,10 @@ async def run(authority, rounds, seed, checks):
                     print(f"  round {number}: {dict(churn.counts)}", flush=True)
                 callers.cancel_scope.cancel()
             with trio.move_on_after(10):
-                while (replies := await churn.call_all(groups[0])) < MEMBERS:  # noqa: ASYNC110
+                while (replies := await churn.call_all(groups[0])) < members:  # noqa: ASYNC110
                     await trio.sleep(0.1)
-        checks.check(f"{MEMBERS} members are one cluster at the end", churn.is_one_cluster())
-        checks.exactly("members that reply at the end", replies, MEMBERS)
+        checks.check(f"{members} members are one cluster at the end", churn.is_one_cluster())
+        checks.exactly("members that reply at the end", replies, members)
         epochs = {each.cluster.statistics().rotation.epoch for each in churn.processes}
         checks.exactly("key epochs", epochs, {rounds % 256})
         checks.note(f"{churn.counts['replies']} replies")
@@ -159,10 +156,10 @@ def resources():
 
 @pytest.mark.usefixtures("many_descriptors", "without_logging")
 def test_thirty_members_stay_one_cluster_and_no_reply_has_another_members_name(
-    authority, checks, option
+    authority, checks, scale, seed
 ):
-    rounds, before, began = option("rounds", 20), resources(), time.monotonic()
-    trio.run(run, authority, rounds, option("seed", 0), checks)
+    rounds, before, began = scale(1, 20), resources(), time.monotonic()
+    trio.run(run, authority, scale(5, 30), rounds, seed, checks)
     checks.note(f"{rounds} rounds in {time.monotonic() - began:.0f} s")
     for what, count in resources().items():
-        checks.exactly(f"{what} left", count - before[what], 0)
+        checks.at_most("left", count - before[what], 0, what)

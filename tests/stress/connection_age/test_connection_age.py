@@ -1,6 +1,6 @@
 """Calls survive a grpcio server that retires its connections within milliseconds.
 
-On a busy machine a handshake can outlast that age, so the quick tests script the GOAWAY instead.
+On a busy machine a handshake can outlast that age, so the small scale has a longer one.
 """
 
 import time
@@ -12,24 +12,25 @@ import ztransport as zt
 from tests.support.backends import TrioBackend, open_node
 from tests.support.upstreams import Upstream, edge
 
-pytestmark = pytest.mark.stress
-
 ECHO = "a.B/Echo"
-CALLERS, ROUNDS = 6, 75
+CALLERS = 6
+SMALL_AGE_MS = 2_000
 
 
 @pytest.mark.part("client")
 @pytest.mark.parametrize("kind", ["peer", "group"])
-async def test_no_call_of_our_client_fails_or_runs_twice(kind):
+async def test_no_call_of_our_client_fails_or_runs_twice(kind, scale):
+    rounds = scale(5, 75)
+
     async def keep_calling(caller):
-        for _ in range(ROUNDS):
+        for _ in range(rounds):
             assert await caller.request(ECHO, b"ab") == b"ab"
             async with caller.open_stream(ECHO, b"a") as stream:
                 await stream.send(b"b")
                 stream.finish()
                 assert [each async for each in stream] == [b"a", b"b"]
 
-    with Upstream(max_connection_age_ms=50) as server:
+    with Upstream(max_connection_age_ms=scale(SMALL_AGE_MS, 50)) as server:
         async with open_node(TrioBackend(), None) as node, trio.open_nursery() as tasks:
             if kind == "group":
                 caller = await zt.open_group(node, [server.address], protocol="grpc")
@@ -37,12 +38,12 @@ async def test_no_call_of_our_client_fails_or_runs_twice(kind):
                 caller = await node.connect(server.address, protocol="grpc")
             for _ in range(CALLERS):
                 tasks.start_soon(keep_calling, caller)
-    assert len(server.calls) == 2 * CALLERS * ROUNDS
+    assert len(server.calls) == 2 * CALLERS * rounds
 
 
 @pytest.mark.part("edge")
-async def test_no_call_through_an_edge_fails_or_runs_twice():
-    with Upstream(max_connection_age_ms=150) as server:
+async def test_no_call_through_an_edge_fails_or_runs_twice(scale):
+    with Upstream(max_connection_age_ms=scale(SMALL_AGE_MS, 150)) as server:
         async with edge(server.address) as (_, client):
             end, count = time.monotonic() + 0.8, 0
             while time.monotonic() < end:

@@ -13,23 +13,24 @@ import pytest
 
 from tests.support.durability import crashes
 
-pytestmark = [pytest.mark.stress, pytest.mark.usefixtures("without_logging")]
+pytestmark = [pytest.mark.default_timeouts, pytest.mark.usefixtures("without_logging")]
 
 KILLS = 80 * ["kill"] + 20 * ["early kill"] + 10 * ["gateway kill"]
 CUTS = 10 * ["cut", "torn cut"]
 
 
 @pytest.mark.part("crashes")
-def test_every_confirmed_message_arrives_once_and_in_order(tmp_path, checks, option):
-    ledger = crashes.run(tmp_path, KILLS + CUTS, seed := option("seed", 0))
+def test_every_confirmed_message_arrives_once_and_in_order(tmp_path, checks, scale, seed):
+    ledger = crashes.run(tmp_path, scale(["early kill", "gateway kill"], KILLS + CUTS), seed)
+    checks.exactly("subscribers", ledger.received.keys(), {"billing", "mail", "archive"})
     checks.note(f"seed {seed}: {len(ledger.confirmed):,} messages were confirmed")
     for fault, count in ledger.faults().items():
         checks.exactly(fault, count, 0)
 
 
 @pytest.mark.part("added_broker")
-def test_a_broker_that_is_added_amid_faults_loses_nothing(tmp_path, checks, option):
-    for seed in range(option("rounds", 10)):
+def test_a_broker_that_is_added_amid_faults_loses_nothing(tmp_path, checks, scale):
+    for seed in range(scale(1, 10)):
         ledger = crashes.run(
             tmp_path / str(seed), ["kill", "cut", "torn cut"], seed, adds_broker=True
         )
@@ -38,7 +39,7 @@ def test_a_broker_that_is_added_amid_faults_loses_nothing(tmp_path, checks, opti
 
 
 @pytest.mark.part("without_sync")
-def test_the_ledger_shows_losses_if_the_disks_ignore_syncs(tmp_path, checks, option):
-    ledger = crashes.run(tmp_path, 4 * ["cut"], option("seed", 0), syncs=False)
+def test_the_ledger_shows_losses_if_the_disks_ignore_syncs(tmp_path, checks, scale, seed):
+    ledger = crashes.run(tmp_path, scale(1, 4) * ["cut"], seed, syncs=False)
     lost = ledger.faults()["lost"]
     checks.check(f"{lost:,} of {len(ledger.confirmed):,} confirmed messages were lost", lost)

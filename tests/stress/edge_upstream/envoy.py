@@ -22,6 +22,7 @@ from tests.stress.edge_upstream.costs import METHOD, OTHER, RULES, Contender
 from tests.stress.edge_upstream.stage import Stage, wait_for_port
 from tests.support.addresses import free_port
 from tests.support.checks import Checks
+from tests.support.tiers import Scale
 from ztransport.edge.audit._signed_log import VerifierKey, verify
 from ztransport_bench.proxies import envoy
 
@@ -147,10 +148,11 @@ def _servers(folder: Path) -> Iterator[dict[h2load.Cell, h2load.Load]]:
         yield costs.loads(contenders, token, core)
 
 
-def run(folder: Path, checks: Checks) -> None:
+def run(folder: Path, scale: Scale, checks: Checks) -> None:
     """Measure Envoy and the edge, the latter with Zeebe's method and another; report the table."""
     harness = costs.harness_in(folder)
-    harness.rounds = ROUNDS
+    harness.rounds = scale(1, ROUNDS)
+    harness.seconds = scale(0.1, h2load.SECONDS)
     harness.compare(lambda: _servers(folder))
     # The comparison is fair only if both have really logged every measured call.
     proxied, *audited, _ = (sum(one.count for one in cell) for cell in harness.samples.values())
@@ -159,4 +161,5 @@ def run(folder: Path, checks: Checks) -> None:
     signed = sum(verify(log, VerifierKey.load(log.with_name("audit.key"))).signed for log in logs)
     assert logged >= proxied
     assert signed >= 2 * sum(audited)
-    costs.report(harness, "envoy", envoy.find().version, checks)
+    if scale.is_full:
+        costs.report(harness, "envoy", envoy.find().version, checks)

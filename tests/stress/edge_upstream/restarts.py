@@ -12,6 +12,7 @@ import grpc
 import psutil
 
 from tests.stress.edge_upstream.stage import Stage
+from tests.support.checks import Checks
 from ztransport.edge import zeebe
 
 RULES = '[[allow]]\ncallers = "deployer"\ncalls = ["CreateProcessInstance", "StreamActivatedJobs"]'
@@ -74,8 +75,8 @@ async def _roll(stage: Stage, rounds: int) -> tuple[Load, list[float]]:
     return load, memory
 
 
-def run(folder: Path, rounds: int = 16) -> tuple[str, list[str]]:
-    """Restart the upstreams under load. Return a report, and a list of the violated guarantees."""
+def run(folder: Path, rounds: int, checks: Checks) -> None:
+    """Restart the upstreams under load, and check each call's fate and the edge's memory."""
     with Stage(folder) as stage:
         load, memory = asyncio.run(_roll(stage, rounds))
         verified = stage.run("audit", "verify", "audit", "--key", "audit.key").strip()
@@ -94,14 +95,9 @@ def run(folder: Path, rounds: int = 16) -> tuple[str, list[str]]:
             load.ends.get(key) == "UNAVAILABLE" for key in seen
         ),
     }
-    problems = [name for name, count in counts.items() if count]
-    if warm[-1] - warm[0] > GROWTH_MIB_MAX:
-        problems.append("memory grows")
-    report = [
-        f"{rounds} restarts, half of them by SIGKILL; calls: {dict(Counter(load.ends.values()))}",
-        f"job streams: {dict(load.stream_ends)}",
-        *(f"{name}: {count}" for name, count in counts.items()),
-        f"memory of the edge in MiB, before each restart: {' '.join(f'{m:.1f}' for m in memory)}",
-        f"audit log {verified}",
-    ]
-    return "\n".join(report), problems
+    checks.note(f"{rounds} restarts; calls: {dict(Counter(load.ends.values()))}")
+    checks.note(f"job streams: {dict(load.stream_ends)}")
+    checks.note(f"audit log {verified}")
+    for name, count in counts.items():
+        checks.exactly(name, count, 0)
+    checks.at_most("growth of the edge's memory", warm[-1] - warm[0], GROWTH_MIB_MAX, "MiB")

@@ -51,7 +51,7 @@ async def _load(address: str, restart, rounds: int) -> dict[bytes, str]:
     return ends
 
 
-def with_java(folder: Path, rounds: int = 12) -> tuple[str, list[str]]:
+def with_java(folder: Path, rounds: int) -> tuple[str, list[str]]:
     """Restart two grpc-java servers, which also send GOAWAY on each connection after a second.
 
     Returns a report, and a list of the violated guarantees.
@@ -126,7 +126,7 @@ class Etcd:
         self._run(self.addresses[2], "put", "tea", value)
 
 
-def with_etcd(folder: Path, rounds: int = 6) -> tuple[str, list[str]]:
+def with_etcd(folder: Path, rounds: int) -> tuple[str, list[str]]:
     """Restart two etcd members and then the edge, while one watch must see every write.
 
     Returns a report, and a list of the violated guarantees.

@@ -1,4 +1,4 @@
-"""Nothing leaks or is lost in a long run. Each part lasts for --minutes, 5 by default.
+"""Nothing leaks or is lost in a long run. Each part lasts for five minutes.
 
 In `node`, a busy node calls itself, while some calls time out or fail. `deployment` is a soak of
 brokers, gateways and gossiping services under a light load, with errors, restarts, pauses, new
@@ -30,11 +30,8 @@ from tests.stress.endurance.deployment import CLIENTS, LASTING, SERVICES, Deploy
 from tests.support import heap
 from ztransport_bench.host import environment
 
-pytestmark = pytest.mark.stress
-
 TICK_S = 0.01
 PAYLOAD = bytes(200)
-WARM_UP_MINUTES = 5
 GROWTH_MB_MAX = 5
 LATE_S = 1
 
@@ -121,13 +118,13 @@ def measure(minutes: float, rate: int) -> list[Usage]:
 
 
 @pytest.mark.part("node")
-def test_memory_descriptors_and_objects_do_not_grow_after_the_warm_up(checks, option):
-    """The warm-up is five minutes, or the first half of a shorter run."""
+def test_memory_descriptors_and_objects_do_not_grow_after_the_warm_up(checks, scale):
+    """The warm-up is the first half of the run."""
     # Measure in a new process, because in this one, memory that earlier tests have freed would hide
     # a leak.
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
-        samples = process.submit(measure, option("minutes", 5), option("rate", 2_000)).result()
-    warm, last = samples[min(WARM_UP_MINUTES, len(samples) // 2) - 1], samples[-1]
+        samples = process.submit(measure, scale(0.02, 5), scale(200, 2_000)).result()
+    warm, last = samples[len(samples) // 2 - 1], samples[-1]
     grown_mb = (last.resident_bytes - warm.resident_bytes) / 1e6
     checks.at_most("growth of resident memory", grown_mb, GROWTH_MB_MAX, "MB")
     checks.exactly("file descriptors", last.descriptors, warm.descriptors)
@@ -165,8 +162,8 @@ def check_growth(checks, name, records, began, seconds):
 
 @pytest.mark.part("deployment")
 @pytest.mark.skipif(not heap.IS_MEASURABLE, reason="needs glibc's mallinfo2")
-def test_a_deployment_delivers_each_confirmed_message_and_does_not_grow(checks, option, tmp_path):
-    with Deployment(tmp_path, 60 * option("minutes", 5)) as deployment:
+def test_a_deployment_delivers_each_confirmed_message_and_does_not_grow(checks, scale, tmp_path):
+    with Deployment(tmp_path, scale(15, 300)) as deployment:
         began = deployment.run()
         lines = deployment.log_lines()
     check_account(checks, deployment)

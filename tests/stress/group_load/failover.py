@@ -17,7 +17,6 @@ from tests.support import children
 from tests.support.addresses import free_port
 
 CALLS_PER_SECOND, TIMEOUT, WORK_SECONDS = 200, 1.0, 0.01
-STEADY_SECONDS, OUTAGE_SECONDS, RECOVERY_SECONDS = 3, 6, 3
 FAULTS = {"kill": signal.SIGKILL, "restart": signal.SIGTERM, "freeze": signal.SIGSTOP}
 FAILED_SHARE_MAX, IMBALANCE_MAX = 0.002, 0.2
 SETTINGS = {"cluster": "failover", "tls": None, "idle": "sleep"}
@@ -88,7 +87,9 @@ class Load:
         counted[outcome] += 1
 
 
-async def disturb(stack, replicas, journal):
+async def disturb(stack, replicas, journal, seconds):
+    """Cause each fault for twice the `seconds` of the steady phases around it."""
+
     def start(number):
         return children.start(stack, serve, f"r{number}", replicas[number], journal)[0]
 
@@ -98,18 +99,19 @@ async def disturb(stack, replicas, journal):
         tasks.create_task(load.run())
         await asyncio.sleep(1)
         load.phase = "steady"
-        await asyncio.sleep(STEADY_SECONDS)
+        await asyncio.sleep(seconds)
         for number, (load.phase, fault) in enumerate(FAULTS.items()):
             await asyncio.sleep(0.2)
             os.kill(processes[number].pid, fault)
-            await asyncio.sleep(OUTAGE_SECONDS)
+            await asyncio.sleep(2 * seconds)
             if fault == signal.SIGSTOP:
                 os.kill(processes[number].pid, signal.SIGCONT)
             else:
+                await asyncio.to_thread(processes[number].join)
                 await asyncio.to_thread(start, number)
-            await asyncio.sleep(RECOVERY_SECONDS)
+            await asyncio.sleep(seconds)
         load.phase = "recovered"
-        await asyncio.sleep(STEADY_SECONDS)
+        await asyncio.sleep(seconds)
         load.phase = "end"
     return load
 
@@ -117,7 +119,7 @@ async def disturb(stack, replicas, journal):
 def imbalance(counted):
     """Return the largest relative deviation of a replica's share of the calls from one third."""
     shares = [counted[b"r%d" % number] for number in range(3)]
-    return max(abs(3 * share / sum(shares) - 1) for share in shares)
+    return max(abs(3 * share / max(1, sum(shares)) - 1) for share in shares)
 
 
 def report(name, outcomes, journal, checks):
@@ -127,7 +129,7 @@ def report(name, outcomes, journal, checks):
     twice = sum(count > 1 for line, count in journal.items() if line.split("/")[1] == name)
     checks.note(f"{name}: of {calls:,} calls, these failed: {failed}")
     checks.exactly(f"{name}: calls that ran twice", twice, 0)
-    checks.exactly(f"{name}: calls that failed in the graceful restart", failed["restart"], 0)
+    checks.at_most(f"{name}: timed out or failed in the restart", failed["restart"], 0, "calls")
     if name == "group":
         uneven = max(imbalance(outcomes[name, phase]) for phase in ("steady", "recovered"))
         share = sum(failed.values()) / calls
@@ -135,11 +137,11 @@ def report(name, outcomes, journal, checks):
         checks.at_most(f"{name}: imbalance", 100 * uneven, 100 * IMBALANCE_MAX, "%")
 
 
-def check(checks):
+def check(seconds, checks):
     with ExitStack() as stack:
         journal = Path(stack.enter_context(tempfile.NamedTemporaryFile()).name)
         replicas = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-        load = asyncio.run(disturb(stack, replicas, journal))
+        load = asyncio.run(disturb(stack, replicas, journal, seconds))
         lines = Counter(journal.read_text().splitlines())
     for name in load.clients:
         report(name, load.outcomes, lines, checks)

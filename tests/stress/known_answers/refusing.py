@@ -53,7 +53,8 @@ def starved() -> list[Finding]:
             starved_reason = _generator_bound(asked, measured(session.measure(asked)))
     shown = f"{starved_reason or 'called valid'} (without them: {before or 'valid'})"
     met = bool(starved_reason) and not before
-    return [Finding("generator starved by 4 programs", shown, "INVALID, and only then", met)]
+    what = "generator starved by 4 programs"
+    return [Finding(what, shown, "INVALID, and only then", met, is_count=False)]
 
 
 def _generator_bound(asked: Asked, one: Measured) -> str:

@@ -16,14 +16,13 @@ import pytest
 
 from tests.support import heap
 from tests.support.leaks import TABLE
+from tests.support.tiers import parts
 from tests.support.tree import ROOT
-
-pytestmark = pytest.mark.stress
 
 
 @pytest.mark.skipif(not heap.IS_MEASURABLE, reason="needs glibc's mallinfo2")
-@pytest.mark.parametrize(("loop", "route"), TABLE)
-def test_memory_does_not_grow_with_the_count_of_any_operation(loop, route):
-    command = [sys.executable, "-m", "tests.support.leaks", loop, route]
+@pytest.mark.parametrize("row", parts(map(":".join, TABLE), in_ci=["asyncio:zeebe"]))
+def test_memory_does_not_grow_with_the_count_of_any_operation(row):
+    command = [sys.executable, "-m", "tests.support.leaks", *row.split(":")]
     leaks = subprocess.check_output(command, cwd=ROOT, env=os.environ | heap.ENVIRONMENT, text=True)
     assert not leaks, leaks

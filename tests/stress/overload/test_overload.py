@@ -17,11 +17,10 @@ import ztransport as zt
 import ztransport.sync
 from tests.support import children
 from tests.support.checks import markdown
-
-pytestmark = pytest.mark.stress
+from tests.support.tiers import parts
 
 KIB, MIB = 1 << 10, 1 << 20
-SENDERS, OVERLOAD_SECONDS = 100, 20
+SENDERS = 100
 CAPACITY = 500
 """The messages per second that a receiver takes, `AT_ONCE` at a time."""
 AT_ONCE = 16
@@ -145,13 +144,13 @@ class Load:
         self.pipe.send("catch up")
         return self.pipe.recv()
 
-    async def run(self, address):
+    async def run(self, address, seconds):
         async with zt.open_node(None, node_id="senders", **NODE) as node:
             other, *peers = [await node.connect(address, pool=str(n)) for n in range(SENDERS + 1)]
             async with asyncio.TaskGroup() as tasks:
                 for work in [self.call(other), *map(self.offer, peers)]:
                     tasks.create_task(work)
-                end = time.monotonic() + OVERLOAD_SECONDS
+                end = time.monotonic() + seconds
                 while time.monotonic() < end:
                     self.memory.append(self.process.memory_info().rss)
                     await asyncio.sleep(0.25)
@@ -164,11 +163,9 @@ class Load:
             self.disconnected = sum(node.statistics().closed.values())
 
 
-@pytest.mark.parametrize(
-    "kind", [pytest.param(k, marks=pytest.mark.part(k)) for k in PAYLOAD_BYTES]
-)
+@pytest.mark.parametrize("kind", parts(PAYLOAD_BYTES, in_ci=["forward"]))
 @pytest.mark.usefixtures("without_logging")
-def test_an_overloaded_receiver_slows_its_senders_and_loses_nothing(kind, checks):
+def test_an_overloaded_receiver_slows_its_senders_and_loses_nothing(kind, checks, scale):
     with ExitStack() as processes:
         if kind == "forward":
             _, pipe, next_hop = children.start(processes, receive, "async_def")
@@ -176,7 +173,7 @@ def test_an_overloaded_receiver_slows_its_senders_and_loses_nothing(kind, checks
         else:
             process, pipe, address = children.start(processes, receive, kind)
         load = Load(kind, process, pipe)
-        asyncio.run(load.run(address))
+        asyncio.run(load.run(address, scale(1, 20)))
         lost = load.sent - load.handled()
     growth = (max(load.memory) - load.memory[0]) / MIB
     windows = SENDERS * FIRST_WINDOW_BYTES + load.handled_in_time * PAYLOAD_BYTES[kind]
@@ -187,7 +184,7 @@ def test_an_overloaded_receiver_slows_its_senders_and_loses_nothing(kind, checks
     checks.at_most("growth of the receiver's memory", growth, bound, "MiB")
     row = {
         "Receiver": kind,
-        "Handled in 20 s": f"{load.handled_in_time:,}",
+        "Handled meanwhile": f"{load.handled_in_time:,}",
         "CPU, s": f"{load.cpu_seconds:.1f}",
         "Sent": f"{load.sent:,}",
         "Lost": lost,

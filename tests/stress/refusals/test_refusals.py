@@ -2,21 +2,17 @@
 
 from collections import Counter
 
-import pytest
-
 from tests.support.backends import every_backend
 from tests.support.refusal_rows import rows
 from tests.support.refusals import Certificates
 
-pytestmark = pytest.mark.stress
-
 
 @every_backend
 def test_both_ends_of_a_refused_connection_see_the_documented_error_every_time(
-    backend, tmp_path, option
+    backend, tmp_path, scale
 ):
     wrong = Counter()
-    for row in rows(Certificates(tmp_path)) * option("rounds", 50):
+    for row in rows(Certificates(tmp_path)) * scale(1, 50):
         seen = tuple(str(side).strip('`"') for side in row.meet(backend, row))
         if seen != (row.dialer, row.listener):
             wrong[f"{row.name}, detected by the {row.decides}: {seen}"] += 1

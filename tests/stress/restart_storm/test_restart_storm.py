@@ -14,8 +14,6 @@ import pytest
 import ztransport as zt
 from tests.support import children
 
-pytestmark = pytest.mark.stress
-
 RATIO_MAX = 1.5
 AT_ONCE = 100
 GIVE_UP_SECONDS = 60
@@ -74,8 +72,8 @@ def dials(node):
 
 @pytest.mark.usefixtures("many_descriptors", "without_logging")
 def test_after_a_server_restart_all_clients_reconnect_nearly_as_fast_as_at_first(
-    authority, tmp_path, checks, option
+    authority, tmp_path, checks, scale
 ):
     authority.issue(["127.0.0.1"]).write(tmp_path, "n")
     with ExitStack() as servers:
-        asyncio.run(measure(option("clients", 10_000), tmp_path, servers, checks))
+        asyncio.run(measure(scale(200, 10_000), tmp_path, servers, checks))

@@ -20,13 +20,12 @@ from ztransport_bench.host.tcp_relay import TcpRelay
 __all__ = ["deployment"]
 
 CLUSTER = "deployment"
-SECONDS = 300
 CALLERS = 400
 DEPLOY_EVERY_S = 1.5
 WORK_S_MAX = 0.3
 TIMEOUTS_S = (0.15, 5.0)
 """Each call picks one of these timeouts. The short one cancels about half of its calls."""
-REPLIES_MIN = 300_000
+REPLIES_PER_SECOND_MIN = 1_000
 
 
 class Service:
@@ -82,7 +81,7 @@ async def _call_until(peer: Any, name: bytes, end: float, found: collections.Cou
 
 
 async def _serve(
-    found: collections.Counter[str], tls: ztransport.TLSConfig, relay: TcpRelay
+    found: collections.Counter[str], tls: ztransport.TLSConfig, relay: TcpRelay, seconds: int
 ) -> int:
     service = Service(relay)
     async with trio.open_nursery() as nursery:
@@ -97,32 +96,32 @@ async def _serve(
             trio.open_nursery() as callers,
         ):
             peers = [await client.connect(gateway.node.address) for client in (plain, encrypted)]
-            end = trio.current_time() + SECONDS
+            end = trio.current_time() + seconds
             for number in range(CALLERS):
                 callers.start_soon(
                     _call_until, peers[number % 2], b"caller %d" % number, end, found
                 )
-            for second in range(0, SECONDS, 10):
-                print(f"{second} of {SECONDS} s: {found['right']} right, {found['wrong']} wrong")
-                await trio.sleep(10)
+            for second in range(0, seconds, 10):
+                print(f"{second} of {seconds} s: {found['right']} right, {found['wrong']} wrong")
+                await trio.sleep(min(10, seconds))
         nursery.cancel_scope.cancel()
     return service.deployed
 
 
-def deployment() -> list[Finding]:
+def deployment(seconds: int) -> list[Finding]:
     """Check that every reply matches its request while brokers are replaced."""
     leaf = certs.create_authority(CLUSTER).issue(["127.0.0.1"])
     tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     found: collections.Counter[str] = collections.Counter()
     with TcpRelay(("127.0.0.1", 0)) as relay:  # `Service` sets the real target
-        deployed = trio.run(_serve, found, tls, relay)
+        deployed = trio.run(_serve, found, tls, relay, seconds)
     what = f"{deployed} deployments behind a gateway, {CALLERS} callers"
     right, wrong = found["right"], found["wrong"]
     figures: dict[str, object] = dict(found)
     others = {name: count for name, count in found.items() if name not in ("right", "wrong")}
+    least = REPLIES_PER_SECOND_MIN * seconds
     return [
-        Finding(
-            f"{what}: correct replies", str(right), f"at least {REPLIES_MIN}", right >= REPLIES_MIN
-        ),
+        Finding(f"{what}: some replies were correct", met=right > 0),
+        Finding("their number", str(right), f"at least {least}", right >= least, is_count=False),
         Finding(f"{what}: wrong replies", f"{wrong} ({others})", "0", wrong == 0, figures),
     ]

@@ -26,6 +26,7 @@ def calls(what: str, ended: Sequence[dict[str, Any]], seconds: float) -> list[Fi
             f"{rate:.0f} a second",
             required,
             rate >= RATE_SHARE_MIN * CALLS_PER_SECOND,
+            is_count=False,
         ),
         Finding(f"{what}: calls that failed", shown, "0", failed == 0, figures),
     ]

@@ -15,17 +15,16 @@ from ztransport.certs import Authority, Leaf, create_authority
 
 __all__ = ["revocation"]
 
-REVOKED = 10
 CLOSED_S_MAX = 5.0
 
 
-def revocation(folder: Path) -> list[Finding]:
+def revocation(folder: Path, count: int) -> list[Finding]:
     """Revoke certificates one by one in the CRL file, and time the closing of their connections."""
-    waited_s, is_other_served = trio.run(_measure, folder)
+    waited_s, is_other_served = trio.run(_measure, folder, count)
     slowest = max(waited_s)
     return [
         Finding(
-            f"{REVOKED} certificates revoked: their connections closed",
+            f"{count} certificates revoked: their connections closed",
             f"after {slowest:.2f} s at most",
             f"within {CLOSED_S_MAX:.0f} s",
             slowest <= CLOSED_S_MAX,
@@ -40,7 +39,7 @@ def revocation(folder: Path) -> list[Finding]:
     ]
 
 
-async def _measure(folder: Path) -> tuple[list[float], bool]:
+async def _measure(folder: Path, count: int) -> tuple[list[float], bool]:
     authority, mount = create_authority("revoking"), Mount(folder / "node")
     own, _ = issue(authority, 0)
     mount.put(own, authority.certificate_pem, revoke(authority, []))
@@ -50,11 +49,11 @@ async def _measure(folder: Path) -> tuple[list[float], bool]:
     waited_s = []
     async with (
         ztransport.open_node("127.0.0.1:0", cluster="rolling", node_id="node", tls=tls) as node,
-        _dialer(authority, REVOKED + 1)[1] as other,
+        _dialer(authority, count + 1)[1] as other,
     ):
         node.handle("echo", lambda message: message.payload)
         kept = await other.connect(str(node.address), pooled=False)
-        for number in range(REVOKED):
+        for number in range(count):
             leaf, dialling = _dialer(authority, number + 1)
             async with dialling as dialer:
                 peer = await dialer.connect(str(node.address), pooled=False)

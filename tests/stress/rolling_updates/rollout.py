@@ -16,12 +16,13 @@ __all__ = ["rollout"]
 
 PLAINTEXT: Mode = ("plaintext", "plaintext")
 STEPS: list[Mode] = [("permissive", "plaintext"), ("permissive", "tls"), ("tls", "tls")]
-STEP_S = 0.5
-"""The pause after each restart, in which the restarted node takes up its share of the load."""
 
 
-def rollout(folder: Path) -> list[Finding]:
-    """Restart every node once for each migration step, forwards and then backwards."""
+def rollout(folder: Path, pause_s: float) -> list[Finding]:
+    """Restart every node once for each migration step, forwards and then backwards.
+
+    In the pause after each restart, the node takes up its share of the load.
+    """
     cluster = Cluster(folder, age_ms=0, callers=len(MEMBERS) - 1)
     authority = create_authority("rollout")
     for number, name in enumerate(MEMBERS):
@@ -31,21 +32,21 @@ def rollout(folder: Path) -> list[Finding]:
         stack.callback(cluster.kill)
         cluster.start(MEMBERS, PLAINTEXT)
         began = time.monotonic()
-        time.sleep(STEP_S)
+        time.sleep(pause_s)
         for mode in [*STEPS, *reversed(STEPS[:-1]), PLAINTEXT]:
-            _restart_all(cluster, mode)
+            _restart_all(cluster, mode, pause_s)
             left.setdefault("/".join(str(one) for one in mode), []).append(_plaintext(cluster))
         cluster.stop_all()
         seconds = time.monotonic() - began
     return _findings(cluster, left, seconds)
 
 
-def _restart_all(cluster: Cluster, mode: Mode) -> None:
+def _restart_all(cluster: Cluster, mode: Mode, pause_s: float) -> None:
     for name in MEMBERS:
         print(f"node {name}: accept {mode[0]}, dial {mode[1]}")
         cluster.stop(name)
         cluster.start([name], mode)
-        time.sleep(STEP_S)
+        time.sleep(pause_s)
 
 
 def _plaintext(cluster: Cluster) -> int:

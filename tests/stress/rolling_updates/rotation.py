@@ -18,8 +18,6 @@ from ztransport.certs import Authority, Leaf, create_authority
 
 __all__ = ["rotation"]
 
-SWAPS = 100
-AUTHORITIES = 3
 AGE_MS = 500
 """The maximum age of connections: short, so that every rotation step is met by new handshakes."""
 IN_FORCE_S_MAX = 1.0
@@ -90,7 +88,7 @@ class Rotation:
         return reloads
 
 
-def rotation(folder: Path) -> list[Finding]:
+def rotation(folder: Path, swaps: int, authorities: int) -> list[Finding]:
     """Rotate certificates and CAs under load, and time how soon each new one is presented."""
     cluster = Cluster(folder, AGE_MS, callers=len(MEMBERS))
     state = Rotation(cluster)
@@ -98,13 +96,14 @@ def rotation(folder: Path) -> list[Finding]:
         stack.callback(cluster.kill)
         cluster.start(MEMBERS, (None, None))
         began = time.monotonic()
-        observed = trio.run(_observe, state)
+        observed = trio.run(_observe, state, swaps, authorities)
         cluster.stop_all()
         seconds = time.monotonic() - began
-    return _findings(cluster, observed, seconds)
+    called = calls(f"{swaps} swaps, {authorities} CAs", cluster.ended, seconds)
+    return [*called, *_findings(cluster, observed, swaps)]
 
 
-async def _observe(state: Rotation) -> list[float]:
+async def _observe(state: Rotation, swaps: int, authorities: int) -> list[float]:
     held: dict[str, Leaf] = {"leaf": state.leaves["a"]}
     tls = ztransport.TLSConfig(
         certificate_chain=lambda: held["leaf"].chain_pem,
@@ -114,11 +113,11 @@ async def _observe(state: Rotation) -> list[float]:
     async with ztransport.open_node(None, cluster="rolling", node_id="observer", tls=tls) as node:
         observer = Observer(node, state.cluster)
         await trio.sleep(WARM_UP_S)
-        for index in range(SWAPS):
+        for index in range(swaps):
             name = MEMBERS[index % len(MEMBERS)]
             since = time.monotonic()
             await observer.wait_for(name, state.swap(name), since)
-        for index in range(AUTHORITIES):
+        for index in range(authorities):
             await _next_authority(state, index + 1, node, observer, held)
         return observer.waited_s
 
@@ -143,26 +142,26 @@ async def _next_authority(
     await node.reload_tls()
 
 
-def _findings(cluster: Cluster, waited_s: list[float], seconds: float) -> list[Finding]:
+def _findings(cluster: Cluster, waited_s: list[float], swaps: int) -> list[Finding]:
     slowest = max(waited_s)
     dialled = sum(one["dialled"] for one in cluster.ended)
     refused = sum(one["tls_reload_failures"] for one in cluster.ended)
-    what = f"{SWAPS} swaps, {AUTHORITIES} CAs"
     figures: dict[str, object] = {"waited_s": waited_s}
     return [
-        *calls(what, cluster.ended, seconds),
         Finding(
             f"{len(waited_s)} new chains: presented in new handshakes",
             f"after {slowest:.2f} s at most",
             f"within {IN_FORCE_S_MAX:.0f} s",
             slowest <= IN_FORCE_S_MAX,
             figures,
+            is_count=False,
         ),
+        Finding("every new chain was presented", met=slowest < GIVE_UP_S),
         Finding(
             "connections made meanwhile between the nodes",
             f"{dialled} (each lives {AGE_MS} ms at most)",
-            f"more than {SWAPS}",
-            dialled > SWAPS,
+            f"more than {swaps}",
+            dialled > swaps,
         ),
         Finding("files that were refused", str(refused), "0", refused == 0),
     ]

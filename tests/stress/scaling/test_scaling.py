@@ -15,10 +15,9 @@ import pytest
 import trio
 
 import ztransport as zt
+from tests.support.tiers import parts
 from ztransport.topics import Topics
 from ztransport.topics._topics import table_of
-
-pytestmark = pytest.mark.stress
 
 RATIO_MAX = 15
 KIB = 1 << 10
@@ -166,10 +165,8 @@ def ratio(run, load, count):
 
 @pytest.mark.usefixtures("many_descriptors", "without_logging")
 @pytest.mark.parametrize("loop", LOOPS)
-@pytest.mark.parametrize(
-    "load", [pytest.param(one, marks=pytest.mark.part(one.__name__)) for one in LOADS]
-)
-def test_ten_times_the_load_costs_at_most_fifteen_times_the_cpu(load, loop, checks, option):
-    count = LOADS[load]
-    times = statistics.median(ratio(LOOPS[loop], load, count) for _ in range(option("rounds", 3)))
+@pytest.mark.parametrize("load", parts(LOADS, in_ci=[load.__name__ for load in LOADS]))
+def test_ten_times_the_load_costs_at_most_fifteen_times_the_cpu(load, loop, checks, scale):
+    count = scale(2, LOADS[load])
+    times = statistics.median(ratio(LOOPS[loop], load, count) for _ in range(scale(1, 3)))
     checks.at_most(f"from {count} to {10 * count}", times, RATIO_MAX, "times the CPU")

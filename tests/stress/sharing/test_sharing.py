@@ -11,8 +11,6 @@ import pytest
 
 from tests.support.sharing import scenes
 
-pytestmark = pytest.mark.stress
-
 
 def check_ledger(checks, found):
     checks.note(f"{found['confirmed']:,} messages and {found['handovers']:,} handovers")
@@ -21,15 +19,23 @@ def check_ledger(checks, found):
 
 
 @pytest.mark.part("deploys")
-def test_deploys_and_faults_of_servers_lose_repeat_and_reorder_nothing(tmp_path, checks, option):
-    counts = {"deploys": 200, "kills of servers": 50, "restarts of servers": 20}
-    check_ledger(checks, scenes.play(tmp_path, scenes.events, counts, option("seed", 0)))
+def test_deploys_and_faults_of_servers_lose_repeat_and_reorder_nothing(
+    tmp_path, checks, scale, seed
+):
+    counts = {
+        "deploys": scale(3, 200),
+        "kills of servers": scale(1, 50),
+        "restarts of servers": scale(1, 20),
+    }
+    found = scenes.play(tmp_path, scenes.events, counts, seed)
+    check_ledger(checks, found)
+    checks.counted(found, handovers=1)
 
 
 @pytest.mark.part("faults")
-def test_kills_and_freezes_of_replicas_lose_nothing(tmp_path, checks, option):
-    counts = {"kills of replicas": 50, "freezes of replicas": 10}
-    found = scenes.play(tmp_path, scenes.events, counts, option("seed", 0))
+def test_kills_and_freezes_of_replicas_lose_nothing(tmp_path, checks, scale, seed):
+    counts = {"kills of replicas": scale(1, 50), "freezes of replicas": scale(0, 10)}
+    found = scenes.play(tmp_path, scenes.events, counts, seed)
     check_ledger(checks, found)
     checks.note(f"{found['repeated after a fault']:,} messages of those replicas were repeated")
 
@@ -42,8 +48,8 @@ def test_partitions_move_soon_after_a_stop_a_kill_and_a_freeze(tmp_path, checks)
 
 
 @pytest.mark.part("wide")
-def test_eight_replicas_of_256_partitions_are_replaced_without_a_refusal(tmp_path, checks):
-    found = scenes.play(tmp_path, scenes.wide_deploy, 256, 8)
+def test_eight_replicas_of_256_partitions_are_replaced_without_a_refusal(tmp_path, checks, scale):
+    found = scenes.play(tmp_path, scenes.wide_deploy, scale(4, 256), scale(2, 8))
     check_ledger(checks, found)
     checks.exactly("refusals", found["refusals"], 0)
     before, during = found["calm seconds"], found["pause seconds"]
@@ -53,12 +59,11 @@ def test_eight_replicas_of_256_partitions_are_replaced_without_a_refusal(tmp_pat
 
 
 @pytest.mark.part("backlog")
-def test_four_replicas_finish_a_backlog_almost_four_times_as_fast(tmp_path_factory, checks):
+def test_four_replicas_finish_a_backlog_almost_four_times_as_fast(tmp_path_factory, checks, scale):
     seconds = {}
     for replicas in (1, 4):
         folder = tmp_path_factory.mktemp("backlog")
-        found = scenes.play(folder, scenes.backlog, replicas, 8, 100, 0.05)
+        found = scenes.play(folder, scenes.backlog, replicas, 8, scale(2, 100), 0.05)
         check_ledger(checks, found)
         seconds[replicas] = found["seconds"]
-    gain = seconds[1] / seconds[4]
-    checks.check(f"four replicas are {gain:.2f} times as fast as one (required: 3.5)", gain >= 3.5)
+    checks.at_least("four replicas against one", seconds[1] / seconds[4], 3.5, "times as fast")

@@ -1,6 +1,6 @@
 """Each row of `make bench` must read the same in its short windows as under steady load.
 
-A row is measured until each difference is known within its tolerance, or for at most --minutes.
+A row is measured until each difference is known within its tolerance, or for at most five minutes.
 It fails if a difference exceeds that tolerance across its whole 95 % interval.
 """
 
@@ -14,13 +14,12 @@ import pytest
 
 from tests.stress.steady_load.sampling import PROXY_SHARE, SEED, Sampler
 from tests.support.checks import Finding
+from tests.support.tiers import parts
 from ztransport_bench.plan import workloads
 from ztransport_bench.plan.variants import PLAIN
 from ztransport_bench.stats.metrics import P50, SERVER_CPU, THROUGHPUT
 from ztransport_bench.testbed.hosts import Hosts
 from ztransport_bench.testbed.session import Session
-
-pytestmark = pytest.mark.stress
 
 ROWS = {
     "echo_rate": ("cluster-echo", 2_000.0),
@@ -41,7 +40,6 @@ TITLES = {
 }
 TOLERANCES = {THROUGHPUT: (3, 0), SERVER_CPU: (5, 0.05), P50: (15, 0.15), PROXY_SHARE: (5, 0.1)}
 """In a figure's unit, and as a share of the figure. The larger applies."""
-CYCLES_MIN = 20
 RESAMPLES = 400
 
 
@@ -69,6 +67,7 @@ class Difference:
             f"difference {gap:+.1f} ±{self.error:.1f} in {self.cycles} cycles",
             f"within {self.tolerance:.0f}",
             bool(abs(gap) - self.error <= self.tolerance),
+            is_count=False,
         )
 
 
@@ -78,10 +77,10 @@ def _figure(metric, own, plain):
     return 100 * (own / plain - 1) if metric == THROUGHPUT else own - plain
 
 
-def _differences(cycles, name, metrics):
+def _differences(cycles, name, metrics, cycles_min):
     """Yield a variant's cells, if it has enough undisturbed cycles."""
     usable = [cycle for cycle in cycles if all({name, PLAIN} <= side.keys() for side in cycle)]
-    if len(usable) < CYCLES_MIN:
+    if len(usable) < cycles_min:
         return
     drawn = np.random.default_rng(SEED).integers(len(usable), size=(RESAMPLES, len(usable)))
     for metric in (one for one in metrics if one in usable[0][0][name]):
@@ -98,11 +97,10 @@ def _is_known(cells):
     return bool(cells) and all(cell.error <= cell.tolerance for cell in cells)
 
 
-@pytest.mark.parametrize(
-    ("workload", "rate"),
-    [pytest.param(*row, id=part, marks=pytest.mark.part(part)) for part, row in ROWS.items()],
-)
-def test_short_windows_compare_the_variants_as_steady_load_does(workload, rate, checks, option):
+@pytest.mark.parametrize("row", parts(ROWS, in_ci=["connect"]))
+def test_short_windows_compare_the_variants_as_steady_load_does(row, checks, scale):
+    workload, rate = ROWS[row]
+    cycles_min = scale(1, 20)
     profile = workloads.profile("brief").resolved(Hosts.local().tools())
     variants = [one for one in profile.variants_of(workload) if one.name not in SAME_AS_ANOTHER]
     metrics = (SERVER_CPU, P50, PROXY_SHARE) if rate else (THROUGHPUT, PROXY_SHARE)
@@ -110,11 +108,11 @@ def test_short_windows_compare_the_variants_as_steady_load_does(workload, rate, 
     cycles = []
     with Session(variants, {profile.work(workload).via}) as session:
         sampler = Sampler(session, profile, workload, rate)
-        end = time.monotonic() + 60 * option("minutes", 5)
+        end = time.monotonic() + scale(1, 300)
         while time.monotonic() < end and not all(map(_is_known, cells.values())):
             unknown = [name for name, own in cells.items() if not _is_known(own)]
             cycles.append(sampler.cycle([PLAIN, *unknown]))
-            cells = {name: list(_differences(cycles, name, metrics)) for name in cells}
+            cells = {name: list(_differences(cycles, name, metrics, cycles_min)) for name in cells}
     checks.add(*(cell.finding() for own in cells.values() for cell in own))
-    enough = f"every variant has {CYCLES_MIN} undisturbed cycles, of {len(cycles)}"
-    checks.add(Finding(enough, met=all(cells.values()), figures={"cycles": cycles}))
+    enough = f"every variant has {cycles_min} undisturbed cycles, of {len(cycles)}"
+    checks.add(Finding(enough, met=all(cells.values()), figures={"cycles": cycles}, is_count=False))

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.topic_model import replicas, scenario
 
-pytestmark = [pytest.mark.stress, pytest.mark.usefixtures("without_logging")]
+pytestmark = pytest.mark.usefixtures("without_logging")
 
 
 def failing_seeds(run, count):
@@ -21,15 +21,15 @@ def failing_seeds(run, count):
 
 
 @pytest.mark.part("promise")
-def test_the_promise_holds(tmp_path, checks, option):
+def test_the_promise_holds(tmp_path, checks, scale):
     def run(seed):
         scenario.Scenario(seed, None if seed % 20 else tmp_path / str(seed)).run()
 
-    failing = failing_seeds(run, option("rounds", 5_000))
+    failing = failing_seeds(run, scale(2, 5_000))
     checks.exactly(f"failing seeds {failing[:9]}", len(failing), 0)
 
 
 @pytest.mark.part("replicas")
-def test_a_shared_partition_has_one_reader(checks, option):
-    failing = failing_seeds(lambda seed: replicas.Scenario(seed).run(), option("rounds", 5_000))
+def test_a_shared_partition_has_one_reader(checks, scale):
+    failing = failing_seeds(lambda seed: replicas.Scenario(seed).run(), scale(2, 5_000))
     checks.exactly(f"failing seeds {failing[:9]}", len(failing), 0)

@@ -17,8 +17,6 @@ from tests.stress.trial.ledger import Ledger
 from tests.stress.trial.site import BROKERS, HOSTS, Site
 from tests.support.checks import markdown
 
-pytestmark = pytest.mark.stress
-
 OUTAGE_SECONDS = 17  # longer than the liveness timeout
 COLUMNS = ("calls", "failed put", "failed publish", "jobs lost", "jobs twice", "missed", "gaps")
 NEVER = ("ran though retry_safe", "lost without a crash", "missed", "gaps")
@@ -162,6 +160,7 @@ def site(tmp_path):
         yield site
 
 
+@pytest.mark.stress
 def test_restarts_fail_no_call_and_subscribers_miss_nothing(site, checks):
     events, spans, ledger = GRACEFUL | FAULTS, [], site.ledger
     for name in os.environ.get("TRIAL_EVENTS", ",".join(events)).split(","):

@@ -6,7 +6,7 @@ import trio
 from tests.interop import zeebe_members
 from tests.support.checks import markdown
 
-pytestmark = [pytest.mark.stress, pytest.mark.tools]
+pytestmark = pytest.mark.tools
 
 SECONDS_MAX = 300
 
@@ -17,6 +17,7 @@ def slowest(seen, side):
     return f"{max(times):.2f}" if times else "–"
 
 
+@pytest.mark.stress
 @pytest.mark.parametrize(
     "security", [pytest.param(name, marks=pytest.mark.part(name)) for name in ("plaintext", "tls")]
 )
