@@ -45,37 +45,57 @@ class Queue:
         self.tail, self.head = trio.open_memory_channel[Job](math.inf)
         self.slots: set[tuple[zt.Peer | zt.Group, int]] = set()
         self.unfinished, self.is_open = 0, True
-        self.one_writer = trio.Lock()
+        self.arrived: list[tuple[bytes, zt.Reply]] = []
+        self.finished: list[Job] = []
+        self.has_changes = trio.Event()
         path = path or f"{self.name}.jobs"
-        self.file = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+        self.file = sqlite3.connect(path, check_same_thread=False)
         self.file.executescript(SCHEMA)
         for number, payload in self.file.execute("SELECT * FROM jobs ORDER BY number"):
             self.tail.send_nowait(Job(number, payload))
             self.unfinished += 1
+        nursery.start_soon(self.write)
         node.handle("put", self.put)
         node.handle("register", lambda message: self.open_slots(message.peer, "job"))
 
-    async def write(self, statement: str, value: object) -> int:
-        """Change the file in a thread, and wait for the disk. Return the newest job's number."""
-        with trio.CancelScope(shield=True):  # The file and the queue must agree.
-            async with self.one_writer:
-                cursor = await trio.to_thread.run_sync(self.file.execute, statement, [value])
-        return cursor.lastrowid or 0
-
-    async def put(self, message: zt.Message) -> bytes:
-        """Store a job. The reply confirms that to the producer."""
+    def put(self, message: zt.Message) -> None:
+        """Accept a job. The reply waits until the job is on disk."""
         if not self.is_open:
             raise zt.ShuttingDown("this broker is stopping: use another")
         if self.unfinished >= WAITING_MAX:
             raise zt.Overloaded("too many jobs are waiting: try again later")
-        number = await self.write("INSERT INTO jobs (payload) VALUES (?)", message.payload)
-        self.tail.send_nowait(Job(number, message.payload))
         self.unfinished += 1
-        return self.name.encode()
+        self.arrived.append((message.payload, message.defer()))
+        self.has_changes.set()
 
-    async def finish(self, job: Job) -> None:
-        await self.write("DELETE FROM jobs WHERE number = ?", job.number)
-        self.unfinished -= 1
+    def finish(self, job: Job) -> None:
+        self.finished.append(job)
+        self.has_changes.set()
+
+    async def write(self) -> None:
+        """Commit all waiting changes at once. Then confirm and queue the new jobs."""
+        while True:
+            await self.has_changes.wait()
+            self.has_changes = trio.Event()
+            arrived, self.arrived = self.arrived, []
+            finished, self.finished = self.finished, []
+            for job, reply in await trio.to_thread.run_sync(self.commit, arrived, finished):
+                reply.send(self.name.encode())
+                self.tail.send_nowait(job)
+            self.unfinished -= len(finished)
+
+    def commit(
+        self, arrived: list[tuple[bytes, zt.Reply]], finished: list[Job]
+    ) -> list[tuple[Job, zt.Reply]]:
+        """Change the file in one transaction, and wait for the disk."""
+        stored = []
+        with self.file:
+            for payload, reply in arrived:
+                row = self.file.execute("INSERT INTO jobs (payload) VALUES (?)", [payload])
+                stored.append((Job(row.lastrowid or 0, payload), reply))
+            for job in finished:
+                self.file.execute("DELETE FROM jobs WHERE number = ?", [job.number])
+        return stored
 
     def open_slots(self, taker: zt.Peer | zt.Group, subject: str) -> None:
         """Begin to pass jobs to a worker or to other brokers. Repeating it is harmless."""
@@ -89,7 +109,7 @@ class Queue:
         async for job in self.head:
             try:
                 await taker.request(subject, job.payload, timeout=None)
-                await self.finish(job)
+                self.finish(job)
             except zt.Error as error:
                 is_connected = isinstance(taker, zt.Peer) and taker.is_up
                 if not is_connected or isinstance(error, zt.ShuttingDown):
@@ -105,7 +125,7 @@ class Queue:
             self.tail.send_nowait(job._replace(attempt=job.attempt + 1))
         else:
             print("gave up on", job.payload.decode(errors="replace"), "-", error)
-            await self.finish(job)
+            self.finish(job)
 
     async def close(self, others: zt.Group | None = None) -> None:
         """Refuse new jobs, and give workers and other brokers ten seconds to take the rest."""

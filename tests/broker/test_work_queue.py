@@ -64,6 +64,8 @@ async def test_a_job_may_wait_and_run_for_any_time() -> None:
             broker = await cook.connect(ada.address)
             for subject in ("put", "register"):
                 await broker.request(subject, b"")
+            await finished(queue)
+        nursery.cancel_scope.cancel()
     queue.file.close()
     assert deadlines == [None]
 
@@ -180,3 +182,13 @@ async def test_a_finished_job_leaves_the_file() -> None:
         await broker.request("register", b"")
         await finished(queue)
         assert queue.file.execute("SELECT payload FROM jobs").fetchall() == []
+
+
+async def test_a_batch_keeps_its_order_and_the_limit() -> None:
+    jobs = [b"%d" % number for number in range(300)]
+    async with queue_and_workers("cook") as (queue, (_, broker)):
+        queue.put.__globals__["WAITING_MAX"] = 250
+        results = await broker.request_many("put", jobs)
+        assert results[:250] == [b"ada"] * 250
+        assert {type(result) for result in results[250:]} == {zt.Overloaded}
+        assert [queue.head.receive_nowait().payload for _ in range(250)] == jobs[:250]

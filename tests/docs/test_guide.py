@@ -231,7 +231,7 @@ def test_a_server_of_the_tutorial_exits_cleanly_on_sigterm(name, tmp_path):
 
 
 def test_the_work_queue_example_is_short() -> None:
-    assert len(EXAMPLE.read_text().splitlines()) < 250
+    assert len(EXAMPLE.read_text().splitlines()) < 270
 
 
 def test_the_hello_example_is_the_readmes() -> None:
