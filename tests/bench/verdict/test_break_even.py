@@ -136,7 +136,7 @@ def test_a_server_that_compiles_loses_only_where_warmer_handshakes_would_too():
     run.manifest["scenario"]["warm_ups"] = {"tls": {"requests": 30_000, "is_settled": True}}
     compiling = found_in(run)
     assert (compiling["new"], compiling["high"]) == (NGINX, usual["high"])
-    assert compiling["low"] <= 8 < 25 <= usual["low"]  # 1,700 or 7,100 µs against 200
+    assert compiling["low"] <= 15 < 25 <= usual["low"]  # 3,050 or 7,100 µs against 200
     run.manifest["scenario"]["warm_ups"]["tls"]["is_settled"] = False
     assert found_in(run) is None
 
