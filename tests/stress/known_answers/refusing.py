@@ -19,6 +19,7 @@ import pytest
 from tests.stress.known_answers.background import HOG, in_background
 from tests.stress.known_answers.windows import measured
 from tests.support.checks import Finding
+from tests.support.tiers import Scale
 from ztransport_bench.host.processes import BenchError, scratch_folder
 from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan import options, variants, workloads
@@ -118,14 +119,18 @@ def _own_children() -> Iterator[tuple[int, str]]:
         yield int(pid), Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ")
 
 
-def killed() -> list[Finding]:
+def killed(scale: Scale) -> list[Finding]:
     """Kill broker, gateway and proxy during a benchmark run; each must spoil one measurement."""
     proxy = "nginx" if "nginx" in found()[0] else "relay"
     name = f"proxy-tls:{proxy}"
+    words = scale(["ztransport.broker"], ["ztransport.broker", "ztransport.gateway", proxy])
     profile = options.changed(
-        workloads.profile("quick"), only=["plain", name], works=["gateway-128-x64"], blocks=6
+        workloads.profile("quick"),
+        only=["plain", name],
+        works=["gateway-128-x64"],
+        blocks=scale(2, 6),
     )
-    killer = Killer({1: "ztransport.broker", 2: "ztransport.gateway", 3: proxy})
+    killer = Killer(dict(enumerate(words, 1)))
     with scratch_folder("killed") as folder:
         run = runner.run(profile, folder / "run", killer.tell, seed=SEED, command="-")
         windows, is_complete = run.windows, run.manifest["complete"]
@@ -133,9 +138,10 @@ def killed() -> list[Finding]:
     kept = [one for one in windows if one not in ended]
     whole = all(one["count"] > 0 and not one["errors"] for one in kept)
     shown = f"{len(ended)} windows invalid, {len(kept)} of {len(windows)} kept"
-    met = len(ended) == len(killer.killed) == 3 and whole and is_complete
-    what = f"kill -9 of broker, gateway and {proxy} during a run"
-    return [Finding(what, shown, "3 invalid, the rest kept", met, {"reasons": _reasons(ended)})]
+    met = len(ended) == len(killer.killed) == len(words) and whole and is_complete
+    what = f"kill -9 of {', '.join(words)} during a run"
+    bound = f"{len(words)} invalid, the rest kept"
+    return [Finding(what, shown, bound, met, {"reasons": _reasons(ended)})]
 
 
 def _reasons(windows: list[Record]) -> list[list[str]]:

@@ -64,8 +64,8 @@ def test_the_benchmark_refuses_to_compare_a_proxy_that_uses_another_cipher_suite
 
 
 @pytest.mark.part("killed")
-def test_killing_a_benchmarked_process_invalidates_only_the_measurement_in_progress(checks):
-    checks.add(*refusing.killed())
+def test_killing_a_benchmarked_process_invalidates_only_the_measurement_in_progress(checks, scale):
+    checks.add(*refusing.killed(scale))
 
 
 @pytest.mark.part("generator")
