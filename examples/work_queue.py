@@ -122,7 +122,7 @@ class Queue:
         """Queue a job that a worker has failed, after a pause in which other jobs run."""
         if job.attempt < ATTEMPTS_MAX:
             await trio.sleep(RETRY_SECONDS)
-            self.tail.send_nowait(job._replace(attempt=job.attempt + 1))
+            self.tail.send_nowait(Job(job.number, job.payload, job.attempt + 1))
         else:
             print("gave up on", job.payload.decode(errors="replace"), "-", error)
             self.finish(job)
