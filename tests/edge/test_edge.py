@@ -113,6 +113,7 @@ async def test_a_job_activated_for_a_disconnected_worker_goes_to_the_next_worker
             gone.cancel()
             with pytest.raises(grpc.RpcError):
                 await in_thread(jobs_of, gone)
+            await in_thread(client.ask, "Topology")  # This call follows the reset on the wire.
             released.set()
             [job] = await in_thread(jobs_of, client.polling(10_000))
             assert (job.key, job.retries) == ((1 << 51) + 1, 3)
