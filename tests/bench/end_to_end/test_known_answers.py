@@ -22,31 +22,30 @@ def windows(burn: float, seed: int) -> Iterator[Record]:
     """
     noise = random.Random(seed)
     names = [variant.name for variant in burning.COMPARED]
-    for generation in range(burning.GENERATIONS):
+    for generation in range(burning.BLOCKS):
         starts = {name: noise.gauss(1, START_NOISE) for name in names}
-        for number in range(burning.BLOCKS_PER_GENERATION):
-            for name in names:
-                cost = starts[name] * noise.gauss(1, BLOCK_NOISE)
-                cost *= 1 + burn if name == burning.BURNED.name else 1
-                yield {
-                    "block": generation * burning.BLOCKS_PER_GENERATION + number,
-                    "order": names.index(name),
-                    "generation": generation,
-                    "variant": name,
-                    "workload": burning.WORK.name,
-                    "load": "open",
-                    "rate_asked": 1.0,
-                    "valid": True,
-                    "reasons": [],
-                    "count": 1_000,
-                    "sent": 1_000,
-                    "errors": {},
-                    "steal_share": 0.0,
-                    "generator_busy_share": 0.1,
-                    "seconds": 1.0,
-                    "cpu_us": {"generator": 1.0 * cost, "broker": 3.0 * cost},
-                    "histograms": None,
-                }
+        for name in names:
+            cost = starts[name] * noise.gauss(1, BLOCK_NOISE)
+            cost *= 1 + burn if name == burning.BURNED.name else 1
+            yield {
+                "block": generation,
+                "order": names.index(name),
+                "generation": generation,
+                "variant": name,
+                "workload": burning.WORK.name,
+                "load": "open",
+                "rate_asked": 1.0,
+                "valid": True,
+                "reasons": [],
+                "count": 1_000,
+                "sent": 1_000,
+                "errors": {},
+                "steal_share": 0.0,
+                "generator_busy_share": 0.1,
+                "seconds": 1.0,
+                "cpu_us": {"generator": 1.0 * cost, "broker": 3.0 * cost},
+                "histograms": None,
+            }
 
 
 @pytest.mark.slow
