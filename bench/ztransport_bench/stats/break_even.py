@@ -4,7 +4,7 @@ A variant's CPU time for a request is measured on kept connections, and with a n
 each. If a connection carries N requests on average, a request then costs kept + (new - kept) / N.
 The paired test that compares the variants on kept connections is applied to that cost at each N.
 
-A server that ends connections needs no rule, because its kept figure includes those handshakes.
+The kept figure includes the handshakes of connections that the server ends within a window.
 """
 
 from __future__ import annotations
