@@ -82,7 +82,7 @@ class PeerStatistics(_Counters):
     """Times the peer was dialled again, over all connections."""
 
     unconfirmed: int = 0
-    """One-way messages sent and not confirmed, over all connections."""
+    """Sent one-way messages whose receipt is not known, over all connections."""
 
     requests_in_flight: int = 0
     """Outgoing requests that await a reply."""
@@ -192,9 +192,9 @@ class NodeStatistics(_Counters):
     """Traffic received from all peers."""
 
     unconfirmed: int = 0
-    """One-way messages that were sent and not confirmed, including on closed connections.
+    """Sent one-way messages whose receipt is not known, including on closed connections.
 
-    A receiver confirms as it reads, and immediately when either side shuts down.
+    A receiver reports them as it reads, and immediately when either side shuts down.
 
     It includes the messages in flight, and those that a Zeebe peer has refused or failed to handle.
     """
@@ -236,7 +236,7 @@ class NodeStatistics(_Counters):
     """
 
     possibly_lost: int = 0
-    """One-way messages that were unconfirmed when their connection ended. Some may have arrived.
+    """One-way messages that were in flight when their connection ended. Some may have arrived.
 
     Unlike `unconfirmed`, it leaves out the messages on open connections, and so never falls.
     """

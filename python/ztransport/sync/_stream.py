@@ -617,7 +617,7 @@ class StreamMethods(Closable[awaited.Stream]):
         """Close the stream as the end of its block does, also during exception handling.
 
         An exception that was already being handled when the stream was opened does not count.
-        It neither waits nor raises: to confirm an upload, call `finish` and read to the end first.
+        It neither waits nor raises: to await an upload, call `finish` and read to the end first.
         A finished stream keeps its slot until the handler ends or sends more, so `reset` a
         long-lived stream.
         """
