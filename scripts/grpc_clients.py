@@ -41,6 +41,11 @@ GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3"
 TRAEFIK = "traefik=3.7"
 GO_MOD = "golang.org/x/mod@v0.27.0"
 ZBCTL = "github.com/camunda/zeebe/clients/go/v8/cmd/zbctl@v8.3.0"
+# No test times these programs, so Go need not optimise them, nor Java the short-lived Maven.
+QUICK_BUILDS = {
+    "GOFLAGS": "-mod=mod '-gcflags=all=-N -l -dwarf=false' -ldflags=-w",
+    "MAVEN_OPTS": f"-XX:TieredStopAtLevel=1 {os.environ.get('MAVEN_OPTS', '')}",
+}
 
 
 def run(folder: Path, *command: str | Path) -> None:
@@ -50,7 +55,7 @@ def run(folder: Path, *command: str | Path) -> None:
         subprocess.run(
             [str(part) for part in command],
             cwd=folder,
-            env={**os.environ, "PATH": path, "GOBIN": str(folder), "GOFLAGS": "-mod=mod"},
+            env={**os.environ, "PATH": path, "GOBIN": str(folder), **QUICK_BUILDS},
             stdout=log,
             stderr=log,
             check=True,

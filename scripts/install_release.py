@@ -6,12 +6,25 @@ A shallow clone lacks that commit. Nothing is installed then, and the tests are 
 """
 
 import os
+import shutil
 import subprocess
 import sys
+import tempfile
 import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
+
+
+def copy_dependencies(build: Path) -> None:
+    """Give a build the dependencies that the Rust tests have compiled, but none of our crates.
+
+    In a shared folder, Cargo could take one release's crates for the other's.
+    """
+    compiled = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug"
+    if compiled.is_dir():
+        ours = shutil.ignore_patterns("*ztransport*", "incremental")
+        shutil.copytree(compiled, build / "debug", ignore=ours)
 
 
 def install(commit: str, folder: Path) -> None:
@@ -21,8 +34,11 @@ def install(commit: str, folder: Path) -> None:
     archive = ["git", "archive", "--prefix=source/", f"--output={source}", commit]
     subprocess.run([*archive, "--", ".", ":!bench", ":!tests"], cwd=ROOT, check=True)
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade"]
-    variables = {**os.environ, "MATURIN_PEP517_ARGS": "--locked --profile dev"}
-    subprocess.run([*pip, f"--target={folder / 'lib'}", source], env=variables, check=True)
+    with tempfile.TemporaryDirectory(dir=folder) as build:
+        copy_dependencies(Path(build))
+        variables = {"MATURIN_PEP517_ARGS": "--locked --profile dev", "CARGO_TARGET_DIR": build}
+        command = [*pip, f"--target={folder / 'lib'}", str(source)]
+        subprocess.run(command, env=os.environ | variables, check=True)
     source.unlink()
 
 
