@@ -32,8 +32,7 @@ jobs:
           python-version: "3.11"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: Swatinem/rust-cache@v2
-      - run: make lint docs rustdoc
-      - run: cargo check --locked --manifest-path rust/fuzz/Cargo.toml
+      - run: make lint check-fuzzers docs rustdoc
 
   oldest-rust:
     runs-on: ubuntu-24.04
@@ -81,7 +80,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - uses: Swatinem/rust-cache@v2
-      - run: make quick-python slow-python explore
+      - run: make quick-python slow-python small-stress explore
 
   # grpcio has no wheel for 3.14t, so the job above skips its tests there. This one compiles it, and
   # pip's cache keeps the result until the locked requirements change.

@@ -289,6 +289,7 @@ PRIVATE_NAMES = [
 
 
 @pytest.mark.slow
+@pytest.mark.sample("runq", "_cancel_status", "_epoll")
 @pytest.mark.parametrize("name", PRIVATE_NAMES)
 def test_a_copy_of_trio_with_a_private_name_changed_works(name, tmp_path):
     exercise_copy(rf"\b{name}\b", f"{name}_renamed", tmp_path)

@@ -89,6 +89,7 @@ def names(cluster: Any) -> list[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.sample("udp-trio", "tcp-asyncio")
 @every_backend
 @transports
 async def test_three_members_join_and_all_end_up_with_the_same_member_list(

@@ -13,23 +13,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.tiers import case
-
 PROGRAMS = sorted(Path(__file__).parent.glob("programs/*.py"))
 SETTINGS = ("ZTRANSPORT_", "ZEEBE_", "CAMUNDA_")
 TIMEOUT_S = 240
-NIGHTLY = {
+COSTLY = {
     *("advice_and_states", "decision_as_data", "gate_for_a_change", "library_that_got_slower"),
     *("limit_on_rejections", "load_within_a_budget", "own_server", "sizes_and_charts"),
     *("three_brokers", "where_the_time_went", "workers_and_log"),
+    *("duration_and_check", "rejections_in_pytest"),
 }
-"""The programs that run the benchmark, except one each for its figures, `--check` and pytest."""
+"""The programs that run the benchmark, except `own_benchmark`."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "program", [case(path, name=path.stem, is_nightly=path.stem in NIGHTLY) for path in PROGRAMS]
-)
+@pytest.mark.sample(*({path.stem for path in PROGRAMS} - COSTLY))
+@pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: path.stem)
 def test_a_program_that_follows_the_manual_succeeds(program, tmp_path_factory):
     variables = {name: one for name, one in os.environ.items() if not name.startswith(SETTINGS)}
     variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), variables["PATH"]])

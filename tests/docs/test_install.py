@@ -82,7 +82,7 @@ def write_repository(folder):
         subprocess.run([*git, *words], cwd=folder, check=True)
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("dist/")
 @pytest.mark.parametrize("source", ["git+", "./bench", "dist/"])
 def test_documented_pip_commands_ask_the_index_for_dependencies_but_never_for_ztransport(
     source, tmp_path

@@ -26,7 +26,6 @@ from tests.support.outages import (
     round_robin,
     simulate,
 )
-from tests.support.tiers import case
 from ztransport.grpc import Status
 
 pytestmark = pytest.mark.slow
@@ -120,7 +119,6 @@ ROWS = [Row(*each) for each in itertools.product([False, True], [1, 2, 3], [0.5,
 CLIENTS = [(edge, "few"), (edge, "denied"), (edge, "many"), (group, "few")]
 KINDS = [(front, "few") for front in (edge, group, edge_streams, group_streams, group_keys)]
 ALL_CLIENTS = list(dict.fromkeys([*KINDS, *CLIENTS, (group, "denied"), (group, "missing")]))
-NIGHTLY = TABLE.keys() - {"down", "frozen", "slow"}  # Each runs with every row.
 RECORDS = Path(__file__).with_name("outages.tsv")
 
 
@@ -198,9 +196,8 @@ def unmet(expected, found, baseline, row):
             yield f"server {number} leaves and returns at {changes}"
 
 
-@pytest.mark.parametrize(
-    "name", [case(name, name=name, is_nightly=name in NIGHTLY) for name in SITUATIONS]
-)
+@pytest.mark.sample("down", *(SITUATIONS.keys() - TABLE.keys()))
+@pytest.mark.parametrize("name", SITUATIONS)
 def test_servers_leave_and_return_in_time_and_no_more_calls_fail_than_recorded(name):
     lines = csv.DictReader(RECORDS.read_text().splitlines(), delimiter="\t")
     records, situation, wrong = {line["run"]: line for line in lines}, SITUATIONS[name], []

@@ -29,7 +29,7 @@ def parse() -> argparse.Namespace:
     add("--limits", choices=("default", "tiny"), help="default: both")
     add("--only", default="", metavar="REGEX", help="only disturbances that match")
     add("--seed", type=int, default=0)
-    add("--runs", type=int, default=10, help="per scenario, backend and limits; 0 for all")
+    add("--runs", type=int, default=5, help="per scenario, backend and limits; 0 for all")
     add("--minutes", type=float, help="continue with the next seeds for this long")
     add("--patience", type=float, default=10, help="idle seconds after which a run has hung")
     add("--replay", type=Schedule.parse, metavar="SCHEDULE", help="repeat one, and trace its fault")

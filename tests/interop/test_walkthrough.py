@@ -39,6 +39,7 @@ def shared(folder: Path) -> Made:
     return files, config
 
 
+@pytest.mark.sample("as_written")
 @pytest.mark.parametrize("make", [as_written, without_names, shared])
 async def test_certificates_made_as_in_zeebes_docs_connect_a_node_with_a_real_zeebe(
     tmp_path: Path, make: Callable[[Path], Made]

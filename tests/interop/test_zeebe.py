@@ -165,6 +165,7 @@ async def test_one_way_messages_to_and_from_zeebe_keep_their_order(pair: Pair) -
         assert [await pair.zeebe.do("consumed") for _ in got] == [f"ok {n.decode()}" for n in got]
 
 
+@pytest.mark.sample("tls-snappy")
 async def test_twenty_mib_messages_work_both_ways_with_a_raised_limit(pair: Pair) -> None:
     async with pair.open(limits=LARGE) as node:
         node.handle("echo", lambda message: message.payload)
@@ -175,6 +176,7 @@ async def test_twenty_mib_messages_work_both_ways_with_a_raised_limit(pair: Pair
         assert result == f"ok {TWENTY_MIB} equal"
 
 
+@pytest.mark.sample("plaintext-gzip")
 async def test_twenty_mib_messages_are_refused_both_ways_with_the_default_limit(pair: Pair) -> None:
     async with pair.open() as node:
         node.handle("echo", lambda message: message.payload)
@@ -190,6 +192,7 @@ async def test_twenty_mib_messages_are_refused_both_ways_with_the_default_limit(
         assert await pair.zeebe.do("call", node.address, "echo", 1, 30_000) == "ok 1 equal"
 
 
+@pytest.mark.sample("tls-snappy", "plaintext-none")
 async def test_ten_thousand_concurrent_calls_each_way_get_the_right_replies(pair: Pair) -> None:
     calls, in_flight, right = 10_000, 64, 0
     async with pair.open() as node:

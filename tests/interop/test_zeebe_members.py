@@ -99,6 +99,7 @@ async def test_a_mixed_cluster_propagates_joins_property_changes_and_a_leave(
         assert stage.ours.statistics().dropped == {}
 
 
+@pytest.mark.sample("tls")
 async def test_failures_and_a_restart_are_seen_by_zeebe_and_ztransport_members(
     tmp_path: Path, files: list[str]
 ) -> None:

@@ -57,7 +57,7 @@ def leave_interrupted(venv):
     (packages / METADATA).write_text(RECORDING_MATURIN[METADATA])
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("fresh")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_interrupted", [False, True], ids=["fresh", "interrupted"])
 def test_make_builds_in_a_path_with_the_special_characters_of_the_shell(is_interrupted, tmp_path):

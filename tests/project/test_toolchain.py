@@ -121,7 +121,6 @@ def test_a_toolchain_that_the_user_names_is_kept(tmp_path):
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
-@pytest.mark.nightly
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="no Rust is pinned for this processor")
 def test_another_rust_is_used_after_one_attempt_to_download_the_pinned(tmp_path):
     first, second = (check_offline(tmp_path, **OLDEST) for _ in range(2))
@@ -130,7 +129,6 @@ def test_another_rust_is_used_after_one_attempt_to_download_the_pinned(tmp_path)
     assert (second.returncode, second.stdout, second.stderr) == (0, "", "")
 
 
-@pytest.mark.nightly
 def test_a_failed_download_was_announced_and_ends_with_the_advice_on_rustup(tmp_path):
     done = check_offline(tmp_path, cargo="cargo 1.87.0")
     assert done.returncode == 2

@@ -205,6 +205,7 @@ BOUNDS = {
 
 
 @pytest.mark.slow
+@pytest.mark.sample("dead-busy", "frozen-bursts", "restarted broker-steady", "dropping-steady")
 @pytest.mark.parametrize(("outage", "load"), BOUNDS)
 async def test_an_outage_costs_no_more_than_its_bound(outage, load):
     bound, results = BOUNDS[outage, load], []

@@ -8,6 +8,7 @@ import logging
 
 import pytest
 
+from tests.support.stress import needs_idle_machine
 from ztransport._base.log import BLOCKED, SLOW
 
 
@@ -18,7 +19,7 @@ def _is_kept(record):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item):
     logger = logging.getLogger("ztransport")
-    if not (item.get_closest_marker("stall_warnings") or item.config.getoption("full_scale")):
+    if not (item.get_closest_marker("stall_warnings") or needs_idle_machine(item)):
         logger.addFilter(_is_kept)
     try:
         return (yield)

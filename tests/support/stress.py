@@ -1,8 +1,9 @@
 """The pytest plugin that gives tests their scale, and that records the long ones of tests/stress.
 
 With `--full-scale`, the fixture `scale` chooses a test's full sizes, all bounds of `checks` hold,
-and the cases with the marker `stress` run too. The marker `part` gives a test a short name, by
-which `--only` and ``python -m tests.stress NAME PART`` select it.
+and the cases with the marker `stress` run too. The marker `sample` gives that marker to all cases
+of a function but those that it names. The marker `part` gives a test a short name, by which
+`--only` and ``python -m tests.stress NAME PART`` select it.
 """
 
 from __future__ import annotations
@@ -42,6 +43,17 @@ def add_options(parser: pytest.Parser) -> None:
 
 def is_long(item: pytest.Item) -> bool:
     return item.path.is_relative_to(FOLDER)
+
+
+def needs_idle_machine(item: pytest.Item) -> bool:
+    """Whether a test runs without the allowances for a busy machine."""
+    return is_long(item) and item.config.getoption("full_scale")
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    sample = item.get_closest_marker("sample")
+    if sample and item.callspec.id not in sample.args:
+        item.add_marker(pytest.mark.stress)
 
 
 @pytest.hookimpl(trylast=True)

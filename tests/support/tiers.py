@@ -1,4 +1,4 @@
-"""Divides the work of a costly test between `.ci/run` and the longer runs."""
+"""Divides the work of a costly test between `.ci/run` and `make stress`."""
 
 from dataclasses import dataclass
 
@@ -15,18 +15,10 @@ class Scale:
         return full if self.is_full else small
 
 
-def parts(values, *, in_ci):
-    """Return a case for each value, by its name. All but those `in_ci` run only at full scale."""
-    named = {getattr(value, "__name__", value): value for value in values}
-    assert named.keys() >= set(in_ci)
+def parts(values):
+    """Return a case for each value, which `--only` selects by the value's name."""
     cases = []
-    for name, value in named.items():
-        marks = [pytest.mark.part(name)]
-        if name not in in_ci:
-            marks.append(pytest.mark.stress)
-        cases.append(pytest.param(value, id=name, marks=marks))
+    for value in values:
+        name = getattr(value, "__name__", value)
+        cases.append(pytest.param(value, id=name, marks=pytest.mark.part(name)))
     return cases
-
-
-def case(*values, name, is_nightly):
-    return pytest.param(*values, id=name, marks=[pytest.mark.nightly] if is_nightly else [])

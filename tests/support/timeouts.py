@@ -3,7 +3,7 @@
 A test of that default has the marker `default_timeouts`. For any other, a request that is never
 answered is a hang, which its watchdog reports, and not an error that it might accept.
 
-A call that stalls until some timer fires can then pass, so the nightly job also runs the quick
+A call that stalls until some timer fires can then pass, so a daily workflow also runs the quick
 tests without this plugin: `-p no:tests.support.timeouts`.
 """
 
@@ -13,6 +13,7 @@ import pytest
 
 import ztransport as zt
 import ztransport.sync
+from tests.support.stress import needs_idle_machine
 from tests.support.waiting import HANG_SECONDS
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 
@@ -26,7 +27,7 @@ DEFAULTS = [
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item):
-    if item.get_closest_marker("default_timeouts") or item.config.getoption("full_scale"):
+    if item.get_closest_marker("default_timeouts") or needs_idle_machine(item):
         return (yield)
     with pytest.MonkeyPatch.context() as patch:
         for defaults in DEFAULTS:

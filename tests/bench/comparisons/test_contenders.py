@@ -329,7 +329,7 @@ def test_the_speed_table_marks_the_fastest_in_bold_even_if_it_is_another_transpo
     ]
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("zt-trio")
 @pytest.mark.slow
 @pytest.mark.parametrize("contender", plan.CONTENDERS)
 def test_every_contender_completes_messages_in_each_of_its_workloads(

@@ -12,7 +12,6 @@ import pytest
 
 import ztransport_bench
 from tests.support.pages import BLOCK
-from tests.support.tiers import case
 from tests.support.tree import ROOT
 from ztransport_bench.proxies.model import UNPACKED
 
@@ -28,10 +27,7 @@ EXPECTED = {
     "before": ("uvicorn", ["tls"]),
 }
 """For each command of the page, its server and the variants that the test measures."""
-CASES = [
-    case(name, line, name=name, is_nightly=name not in ("post", "echo"))
-    for name, line in zip(EXPECTED, RUNS, strict=True)
-]
+CASES = [pytest.param(name, line, id=name) for name, line in zip(EXPECTED, RUNS, strict=True)]
 
 
 @pytest.fixture(autouse=True)
@@ -46,6 +42,7 @@ def test_the_guide_shows_the_examples_files():
     assert files == {name: text for _, name, text in BLOCKS if name}
 
 
+@pytest.mark.sample("post")
 @pytest.mark.parametrize(("name", "line"), CASES)
 def test_a_command_of_the_guide_measures_its_server(name, line):
     program, variants = EXPECTED[name]

@@ -137,7 +137,6 @@ def test_a_revision_is_unpacked_whole_and_the_repository_stays_as_it_was(top):
     assert f"Before: HEAD ({old.manifest['pair']['commit'][:7]})" in answer(top)
 
 
-@pytest.mark.nightly
 def test_identical_sides_are_named_although_a_file_that_neither_imports_differs(top):
     commit(top / "new")
     write(top / "new/test_orders.py", "")
@@ -151,7 +150,7 @@ def test_two_functions_name_the_modules_that_they_share(top):
     assert "Both sides import the same shop, so" in answer(top)
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("grpc")
 @pytest.mark.parametrize(
     "settings",
     [
@@ -223,7 +222,6 @@ def test_an_import_of_the_new_code_is_refused(top, line):
         trial()
 
 
-@pytest.mark.nightly
 def test_a_late_import_of_the_new_code_ends_the_run(top):
     write(top / "new/rare.py", "")
     late = "    if 'tls' in log.name:\n        import rare\n    log.write"
@@ -321,7 +319,6 @@ def test_a_branch_wins_over_a_package_of_its_name(top):
     assert job(top, before="./src").profile.before.folder == top / "new/src"
 
 
-@pytest.mark.nightly
 def test_an_interrupted_run_fails_the_gate_and_resumes_only_with_the_same_earlier_code(top):
     def interrupt(line):
         if line.startswith("block 2/"):
@@ -341,7 +338,6 @@ def test_an_interrupted_run_fails_the_gate_and_resumes_only_with_the_same_earlie
     assert new[-1][0] == 1
 
 
-@pytest.mark.nightly
 def test_a_run_that_resumes_after_its_last_block_still_watches_for_background_work(top):
     def interrupt(line):
         if line.startswith("watching for background work"):
@@ -363,7 +359,6 @@ def test_a_run_that_resumes_after_its_last_block_still_watches_for_background_wo
     assert compared(*map(open_run, (top / "r/before", top / "r"))).faults == []
 
 
-@pytest.mark.nightly
 def test_a_run_that_is_interrupted_between_finishing_its_records_can_resume(top, monkeypatch):
     def finish_once(record, **facts):
         monkeypatch.setattr(RunDirectory, "finish", finish)
@@ -377,7 +372,6 @@ def test_a_run_that_is_interrupted_between_finishing_its_records_can_resume(top,
     assert [run.manifest["complete"] for run in measured(top)] == [True, True]
 
 
-@pytest.mark.nightly
 def test_a_marked_test_gets_the_change_of_its_imported_handler(top):
     test = f"""
 import pytest

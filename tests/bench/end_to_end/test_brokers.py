@@ -211,7 +211,6 @@ def test_a_followers_work_after_the_last_reply_counts_for_its_window(servicer, m
     assert measured.said["seconds"] > 0.002 * measured.said["completed"]
 
 
-@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_run_names_the_brokers_that_work_off_a_backlog_and_records_the_followers_part(servicer):
     short = {"variant": "tls", "rate": 200, "blocks": 1, "seconds": 0.5}

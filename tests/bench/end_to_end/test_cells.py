@@ -130,7 +130,6 @@ def head():
     return subprocess.check_output(["git", "rev-parse", "HEAD"], text=True).strip()
 
 
-@pytest.mark.nightly
 def test_rows_and_compare_name_the_users_commits(shop):
     commit(Path())
     commits, runs = [head()], [measure(handler="shop:handle", size=300, **SHORT)]

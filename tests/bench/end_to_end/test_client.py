@@ -232,6 +232,7 @@ def bench(*words):
     return done.returncode, " ".join((done.stdout + done.stderr).split())
 
 
+@pytest.mark.sample("trio-request")
 @pytest.mark.parametrize(("loop", "pattern"), [("trio", "request"), ("asyncio", "cluster")])
 def test_a_call_is_timed_until_it_returns_and_a_rejection_is_a_reply(loop, pattern):
     runs = measure(f"on_{loop}", pattern=pattern)
@@ -244,19 +245,16 @@ def test_a_call_is_timed_until_it_returns_and_a_rejection_is_a_reply(loop, patte
     assert Path("closed-tls").exists()
 
 
-@pytest.mark.nightly
 def test_a_client_may_open_and_close_a_connection_for_each_call():
     (row,) = at_rate(measure("reconnects", rate=50), 50)
     assert (row["failed"], row["unfinished"], row["offered"] > 0) == (0, 0, True)
 
 
-@pytest.mark.nightly
 def test_a_pause_counts_for_every_call_that_was_due():
     (row,) = at_rate(measure("one_at_a_time", in_flight=1, seconds=2.5))
     assert row["unbroken_p99_us"] > 240_000
 
 
-@pytest.mark.nightly
 def test_a_client_that_cannot_keep_up_is_named_and_the_check_cannot_tell():
     options = "--variant=tls --rate=500 --p99=100ms --in-flight=8 --blocks=1 --seconds=1 --check"
     code, text = bench("run", "--servicer=mine:setup", "--client=mine:blocks", *options.split())
@@ -304,7 +302,7 @@ def checked(client, *options, servicer="setup"):
     return bench("run", f"--client=mine:{client}", *server, *short, "--check", *options)
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("works-flushes-OSError: the last flush failed")
 @pytest.mark.parametrize(
     ("client", "servicer", "error"),
     [
@@ -318,12 +316,10 @@ def test_an_exception_after_yield_fails_the_check_with_its_traceback(client, ser
     assert "Check failed: your code raised an exception after its load." in text
 
 
-@pytest.mark.nightly
 def test_the_cancellation_of_a_slow_teardown_is_no_failure():
     assert at_rate(measure("works", servicer="mine:outlives_its_second", loop="trio"))
 
 
-@pytest.mark.nightly
 def test_a_call_that_never_returns_is_a_failed_message_and_no_exception():
     code, text = checked("loses")
     assert (code, "Check failed: messages failed" in text) == (1, True), text
@@ -337,7 +333,6 @@ def test_a_misspelt_subject_is_named_and_not_blamed_on_the_load():
     assert "less load" not in text
 
 
-@pytest.mark.nightly
 def test_a_call_that_swallows_its_cancellation_is_shown_where_it_waits():
     with pytest.raises(ClientError, match=r"(?s)ignored its cancellation.*asyncio.sleep\(60\)"):
         measure("swallows_its_cancellation")
@@ -350,7 +345,6 @@ def test_a_target_that_answers_no_call_has_figures_but_the_check_cannot_tell(sho
     assert "No message failed" not in text
 
 
-@pytest.mark.nightly
 def test_each_size_has_a_client_and_a_server_of_its_own():
     runs = measure("sized", servicer="mine:counts", sizes="16,4KiB", blocks=2, seconds=0.2)
     rows = at_rate(runs)
@@ -362,7 +356,7 @@ def test_each_size_has_a_client_and_a_server_of_its_own():
     assert "calls of mine:sized, 16 B to 4 KiB" in str(ztransport_bench.answer(runs))
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("None-7")
 @pytest.mark.parametrize(("given", "sent"), [(None, 7), (64, 64)])
 def test_a_clients_default_size_holds_unless_one_is_given(given, sent):
     (row,) = at_rate(measure("sized", servicer="mine:counts", size=given))
@@ -374,6 +368,7 @@ def test_a_size_is_refused_for_a_client_that_cannot_take_it():
         measure("works", size=64)
 
 
+@pytest.mark.sample("cluster")
 @pytest.mark.parametrize("pattern", ["request", "cluster"])
 def test_one_way_messages_that_the_servicer_drops_stop_the_run(pattern):
     with pytest.raises(HandlerError, match=r"messages on 'unknown' from .* are dropped"):
@@ -437,7 +432,6 @@ def test_a_clients_hash_covers_its_settings_but_not_random_bytes(monkeypatch, ol
     assert len(hashes) == 1 + differs
 
 
-@pytest.mark.nightly
 def test_a_targets_cpu_time_needs_its_pid_and_compare_needs_one_client(shop):
     pid, url = shop
     settings = {"blocks": 1, "seconds": 0.5, "rate": 100}
@@ -548,7 +542,6 @@ def test_a_client_from_the_command_line_leaves_the_files_servicer_where_it_is():
     assert (work.handler.paths, work.client.paths) == ((f"{Path.cwd()}/sub",), (str(Path.cwd()),))
 
 
-@pytest.mark.nightly
 def test_a_client_without_a_server_of_the_users_calls_the_bundled_broker():
     Path("readings.py").write_text("""
 from ztransport.pubsub import publish

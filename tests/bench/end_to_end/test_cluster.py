@@ -64,6 +64,7 @@ def test_a_capture_of_the_inner_hop_shows_the_payload_behind_a_proxy_but_not_wit
 
 
 @pytest.mark.slow
+@pytest.mark.sample("nginx")
 @pytest.mark.parametrize("proxy", ["nginx", "envoy", "haproxy", "relay"])
 def test_a_mesh_hides_the_payload_between_its_sidecars_and_pays_for_all_three_proxies(proxy):
     if reason := proxies.found()[1].get(proxy):
@@ -121,6 +122,7 @@ def test_a_hop_that_is_less_secure_than_its_variant_ends_the_run(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.sample("broker")
 @pytest.mark.parametrize("handler", [None, lambda _: None], ids=["broker", "handler"])
 def test_every_message_published_in_a_cluster_is_delivered_through_its_gateway(handler, tmp_path):
     names = ["tls", "proxy-sidecars:relay"]

@@ -402,7 +402,7 @@ def assert_ran_in_a_cluster(run):
     assert all(one["cpu_us"]["gateway"] and one["cpu_us"]["broker"] for one in own)
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("cluster")
 @pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["request", "cluster", "cluster-publish"])
 def test_the_echo_at_a_rate_has_the_workloads_path_but_not_its_handler(pattern, tmp_path):

@@ -52,7 +52,6 @@ def run(capsys, *flags, at_start="", in_call="pass"):
     return code, *capsys.readouterr()
 
 
-@pytest.mark.nightly
 def test_a_crash_in_the_calibration_is_named_and_only_a_check_fails(capsys):
     code, answer, _ = run(capsys, in_call="die()")
     assert code == 0
@@ -89,7 +88,6 @@ def cluster_that_raises_in(name, **settings):
     return Job(Settings(handler="shop:handle", **settings), "run")
 
 
-@pytest.mark.nightly
 def test_an_unnamed_gateway_tls_that_does_not_start_is_skipped_and_fails_nothing():
     without = ["plain-twin-1", "mtls", "nginx", "haproxy", "envoy", "relay"]
     job = cluster_that_raises_in("gateway-tls", variant=(), without=without)

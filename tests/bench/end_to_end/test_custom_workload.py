@@ -95,7 +95,7 @@ def test_the_guides_command_measures_a_custom_workload_and_writes_its_csv():
     assert "first try,custom," in Path("out.csv").read_text()
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("publish-mine.py:parse-trio")
 @pytest.mark.parametrize(
     ("pattern", "handler", "loop"),
     [
@@ -115,7 +115,6 @@ def test_every_messaging_pattern_runs_the_users_handler_on_the_users_payload(
     assert (runs.run.path / "page.html").exists()
 
 
-@pytest.mark.nightly
 def test_a_rate_beyond_the_peak_is_reported_as_overload_without_the_handlers_arguments():
     handler = functools.partial(
         lambda _, password: time.sleep(0.002 * bool(password)), password="s3cret"
@@ -125,7 +124,7 @@ def test_a_rate_beyond_the_peak_is_reported_as_overload_without_the_handlers_arg
     assert "The server was overloaded at 5,000/s" in str(ztransport_bench.answer(runs))
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("request")
 @pytest.mark.parametrize("pattern", ["request", "publish", "gateway", "connect"])
 def test_each_message_has_a_distinct_body_and_rejections_count_as_replies(pattern):
     given = {"payload": "mine:order", "handler": "mine:rejects", "metadata": {"tenant": "s3cret=1"}}
@@ -154,6 +153,7 @@ def test_every_file_of_a_folder_is_sent_and_no_metadata_value_is_recorded():
     assert not [file for file in Path("run").iterdir() if "s3cret" in file.read_text()]
 
 
+@pytest.mark.sample("shop/api/orders.py:handle")
 @pytest.mark.parametrize("handler", ["shop.api.orders:handle", "shop/api/orders.py:handle"])
 def test_a_change_to_any_module_of_the_users_code_prevents_resuming_a_benchmark_run(handler):
     Path("shop/api").mkdir(parents=True)
@@ -174,7 +174,6 @@ def test_a_change_to_any_module_of_the_users_code_prevents_resuming_a_benchmark_
         Path(name).write_text(text)
 
 
-@pytest.mark.nightly
 def test_connections_opened_at_a_fixed_rate_do_not_wait_for_earlier_ones_to_finish():
     given = {"pattern": "connect", "rtt": "50ms", "in_flight": 2, "rate": [100, 200]}
     runs = ztransport_bench.measure(**given, **SHORT | {"variant": "plain"})
@@ -244,8 +243,8 @@ def test_a_toml_file_equals_the_same_options_and_resolves_paths_against_its_fold
     assert profile_of(config_file.read(tmp_path / "work.toml")) == typed
 
 
-@pytest.mark.nightly
-@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.sample("SIGINT")
+@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM], ids=lambda stop: stop.name)
 def test_an_interrupted_run_prints_its_partial_result_and_how_to_resume(stop):
     command = [*COMMAND, "--size", "1", "--variant", "plain", "--seconds", "0.2", "--blocks", "999"]
     with subprocess.Popen(

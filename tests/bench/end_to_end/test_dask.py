@@ -106,6 +106,7 @@ def test_two_generators_load_one_broker_and_their_histograms_merge(cluster):
         place=["broker=a", "generator=a,b"],
         variant="tls,proxy-mtls:relay",
         handler=lambda _: b"!",
+        in_flight=4,
         **SHORT,
     )
     manifest = runs.run.manifest
@@ -128,7 +129,6 @@ def test_a_cluster_verifies_its_hops_with_gateway_and_broker_on_different_worker
     assert all(runs["cpu_us_gateway"] > 0)
 
 
-@pytest.mark.nightly
 def test_a_nodes_servicer_gets_bodies_and_a_timeline_from_two_generators(cluster):
     runs = cluster.measure(
         place=["broker=a", "generator=a,b"],
@@ -141,7 +141,6 @@ def test_a_nodes_servicer_gets_bodies_and_a_timeline_from_two_generators(cluster
     assert sustained["per_second"][0]["memory_bytes"] > 1e7
 
 
-@pytest.mark.nightly
 def test_a_client_runs_on_each_load_host(cluster):
     async def client(_node, connect):
         peer = await connect()
@@ -158,7 +157,6 @@ def test_a_client_runs_on_each_load_host(cluster):
         assert (row["failed"], row["client_cpu_us_per_message"] > 0) == (0, True)
 
 
-@pytest.mark.nightly
 def test_a_remote_grpc_servers_children_are_counted_and_its_log_is_printed(cluster, capsys):
     def register(server):
         import grpc
@@ -177,7 +175,6 @@ def test_a_remote_grpc_servers_children_are_counted_and_its_log_is_printed(clust
     assert capsys.readouterr().err.count("no key") == 1
 
 
-@pytest.mark.nightly
 def test_a_servicer_runs_behind_the_edge_on_another_worker(cluster):
     def register(server):
         import grpc
@@ -239,7 +236,6 @@ def test_all_remote_processes_end_when_the_client_is_killed(cluster):
     assert_ended(roles)
 
 
-@pytest.mark.nightly
 def test_a_run_that_loses_a_dask_worker_leaves_a_record_from_which_it_can_resume(cluster):
     words = ("--size=1", "--variant=tls", "--seconds=0.2", "--blocks=3", "--directory=run")
     with cluster.running(*words) as run:

@@ -74,6 +74,7 @@ def rows(runs):
     return [costs for scene in runs.summary().scenes for costs in scene.costs]
 
 
+@pytest.mark.sample("edge", "tls", "proxy-tls:envoy", "proxy-tls:haproxy", "proxy-tls:nginx")
 @pytest.mark.parametrize(
     "name",
     [one for one in variants.VARIANTS if variants.carries(one, "grpc") and "twin" not in one],
@@ -118,6 +119,7 @@ def test_the_edge_checks_the_token_and_audits_the_calls():
     assert not audit.exists()
 
 
+@pytest.mark.sample("grpcio-grpc.aio")
 @pytest.mark.parametrize(
     ("server", "title"), [("ztransport", "ztransport.grpc"), ("grpcio", "grpc.aio")]
 )

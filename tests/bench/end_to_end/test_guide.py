@@ -15,7 +15,6 @@ import pytest
 
 import ztransport_bench
 from tests.support.pages import BLOCK
-from tests.support.tiers import case
 from tests.support.tree import ROOT
 from ztransport_bench.plan.config_file import read
 from ztransport_bench.plan.planning import profile_of
@@ -46,9 +45,8 @@ def test_the_guide_shows_the_examples_files():
     assert files == {name: text for name, text in FILES.items() if name != "measure.py"}
 
 
-@pytest.mark.parametrize(
-    "line", [case(line, name=line, is_nightly=line != RUNS[0]) for line in RUNS]
-)
+@pytest.mark.sample("0")
+@pytest.mark.parametrize("line", RUNS, ids=range(len(RUNS)))
 def test_a_command_of_the_guide_ends_with_its_page(line):
     # `SHORT` replaces the duration, and a busy machine must not decide a check.
     line = re.sub(r"--duration \S+|--check", "", line)

@@ -142,7 +142,7 @@ def notes_of(settings):
     return answer(measure(**settings, **short)).notes
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("import asyncio, trio")
 @pytest.mark.parametrize("imports", ["", "import asyncio, trio"])
 def test_publishing_warns_that_it_may_have_measured_an_asyncio_clients_fallback(tmp_path, imports):
     notes = notes_of(hiding(tmp_path, "publish", "asyncio", f"{FALLS_BACK}\n{imports}"))

@@ -114,6 +114,7 @@ def test_the_notebook_uses_the_runs_rate_and_budget_and_draws_its_sustained_load
     assert "Sustained load: TLS in the process at 20,000/s" in text
 
 
+@pytest.mark.sample("target")
 @pytest.mark.parametrize("kind", ["grpc", "target"])
 def test_the_notebook_draws_its_charts_for_grpc_and_external_server_runs(kind, tmp_path):
     short = {"blocks": 1, "seconds": 0.2, "rate": 200, "directory": tmp_path / "results/new"}

@@ -283,6 +283,7 @@ def test_a_label_and_a_title_are_escaped_and_never_parsed_as_markup(run):
     assert f"{odd}. The server only echoes." in found.text
 
 
+@pytest.mark.sample("390-dark")
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium on PATH")
 @pytest.mark.parametrize(("width", "scheme"), [(390, "light"), (390, "dark"), (820, "light")])
 def test_the_page_is_legible_and_no_table_is_cut_off(text, cluster_text, width, scheme):

@@ -114,7 +114,6 @@ def test_without_pytest_benchmark_the_plugin_prints_the_summary_and_fills_junit_
     assert float(properties["open_cpu_ratio"] or 0) == pytest.approx(1.15, rel=0.03)
 
 
-@pytest.mark.nightly
 @pytest.mark.slow
 def test_pytest_benchmark_can_save_and_compare_the_plugins_results(tmp_path: Path) -> None:
     both = (KNOWN, OURS, THEIRS)
@@ -277,19 +276,6 @@ def test_selecting_tests_with_k_measures_only_their_variants_and_the_baselines(t
     assert scenario["variants"] == ["plain", "plain-twin-1", "mtls"]
 
 
-def test_a_users_project_can_benchmark_its_own_handler_with_the_pytest_marker(tmp_path):
-    (tmp_path / "short.toml").write_text("blocks = 1\nseconds = 0.2\nvariant = 'plain'\n")
-    (tmp_path / "test_own.py").write_text(
-        "import pytest\n"
-        "@pytest.mark.ztransport_benchmark(size=64, rate=1000, handler=lambda m: m.payload * 2)\n"
-        "def test_own(ztransport_cost):\n"
-        "    assert ztransport_cost.throughput > 0 and ztransport_cost.p50_us > 0\n"
-    )
-    done = run_pytest(tmp_path, "test_own.py", "--benchmark=short.toml", "--import-mode=importlib")
-    assert "1 passed" in done.stdout, done.stdout
-    assert "latency at 1,000/s" in done.stdout
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(("folder", "flags"), [(".", ["--benchmark"]), ("deep/er", [])])
 def test_a_projects_own_benchmark_option_wins_and_an_unused_plugin_imports_nothing(
@@ -366,14 +352,14 @@ def test_the_benchmark_flag_without_a_marked_test_says_that_nothing_was_measured
 TIMED = """
 import time, pytest
 
-@pytest.mark.ztransport_benchmark(rate=500, in_flight=1, variant="plain", blocks=1, seconds=3)
+@pytest.mark.ztransport_benchmark(rate=500, in_flight=1, variant="plain", blocks=1, seconds=2)
 def test_hangs_after_its_measurement(ztransport_cost):
     open("measured", "w").close()
     time.sleep(60)
 """
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("-ppytest_timeout --timeout=2 --timeout-method=signal")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "limit",
@@ -422,11 +408,10 @@ def test_rejections(ztransport_cost):
 """
 
 
-@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_handler_that_accepts_nothing_gets_a_warning_that_fails_no_test(tmp_path):
     (tmp_path / "test_own.py").write_text(SHEDDING)
-    done = run_pytest(tmp_path, "--benchmark", "-W", "error")
+    done = run_pytest(tmp_path, "--benchmark", "-W", "error", "--import-mode=importlib")
     assert "1 passed, 1 warning" in done.stdout, done.stdout
     assert "the server accepted no message" in done.stdout
     assert done.stdout.count("the queue is full") == 1

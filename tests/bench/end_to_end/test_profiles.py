@@ -43,7 +43,6 @@ def test_the_function_that_grew_is_named_and_both_profiles_open(tmp_path, monkey
     assert old["api.py", 5, "price"][3] < new["api.py", 5, "price"][3]
 
 
-@pytest.mark.nightly
 def test_a_server_that_fails_only_under_the_profiler_keeps_its_verdict(tmp_path, monkeypatch):
     assert "There is no profile" in dearer(tmp_path, monkeypatch, "assert not sys.getprofile()")
 
@@ -145,7 +144,6 @@ def install(folder, name, version, file, code=""):
     write(folder / f"{name}-{version}.dist-info/RECORD", f"{file},,\n")
 
 
-@pytest.mark.nightly
 def test_an_upgrade_between_unchanged_libraries_is_named_after_a_warm_up(tmp_path, monkeypatch):
     for side, version, count in (("old", "1.0", 1), ("new", "2.0", 20)):
         write(tmp_path / side / "api.py", SERVICER)

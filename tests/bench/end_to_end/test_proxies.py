@@ -279,8 +279,8 @@ def test_a_server_in_sbin_is_found_without_being_on_the_path(fake_program, tmp_p
 def test_a_proxy_pair_enforces_mutual_tls_even_from_a_folder_with_a_space(
     name, tmp_path, monkeypatch
 ):
-    (tmp_path / "nightly job").mkdir()
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "nightly job"))
+    (tmp_path / "daily job").mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "daily job"))
     pair = variants.VARIANTS[f"proxy-mtls:{name}"]
     with Session([pair], {"broker"}) as opened:
         opened.begin(0)

@@ -55,6 +55,7 @@ def test_a_high_limit_on_open_files_changes_no_setting(name, protocol, tmp_path,
 
 
 @pytest.mark.slow
+@pytest.mark.sample("nginx")
 @pytest.mark.parametrize("name", WITH_SLOTS)
 def test_a_window_that_outgrows_its_proxy_is_repeated_with_a_larger_one(name):
     variant = variants.VARIANTS[f"proxy-tls:{name}"]

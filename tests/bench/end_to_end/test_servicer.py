@@ -96,7 +96,7 @@ def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("None-trio")
 @pytest.mark.parametrize(
     ("pattern", "loop"), [(None, "trio"), ("cluster", "asyncio"), ("publish", "trio")]
 )
@@ -107,7 +107,7 @@ def test_a_servicer_with_endless_tasks_is_measured_and_closed(pattern, loop):
     assert {"orders.place-tls", "closed-check", "closed-tls"} <= set(map(str, Path().iterdir()))
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("on_grpc-orders.place-grpc")
 @pytest.mark.parametrize(
     ("name", "method", "pattern"),
     [("on_grpc", "orders.place", "grpc"), ("on_asyncio", "orders/Place", "request")],
@@ -118,7 +118,6 @@ def test_the_servicer_decides_the_protocol_if_its_methods_name_misleads(name, me
     assert runs.run.manifest["scenario"]["custom"]["pattern"] == pattern
 
 
-@pytest.mark.nightly
 def test_slow_start_ups_overlap_and_are_announced(monkeypatch):
     monkeypatch.setattr(start_up, "SLOW_S", 0)
     monkeypatch.setattr(start_up, "ANNOUNCE_S", 0)

@@ -70,6 +70,7 @@ def killing(pid: int) -> Callable[[Mapping[str, list[int]], Collection[int]], cp
     return kill
 
 
+@pytest.mark.sample("gateway", "generator")
 @pytest.mark.parametrize("role", ["broker", "gateway", "server_proxy", "generator"])
 def test_a_killed_process_invalidates_only_the_current_window(role: str, running: Session) -> None:
     pids = pids_of(running)

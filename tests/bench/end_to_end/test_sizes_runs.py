@@ -27,6 +27,7 @@ def sent_bytes(runs):
     }
 
 
+@pytest.mark.sample("grpc")
 @pytest.mark.parametrize("pattern", ["cluster", "grpc"])
 def test_every_size_is_sent_to_the_same_servers(pattern):
     runs = measure(pattern=pattern, sizes=[4_096, 128], **SHORT)
@@ -36,7 +37,6 @@ def test_every_size_is_sent_to_the_same_servers(pattern):
     assert (runs.run.path / "page.html").read_text().count("<svg") == 3
 
 
-@pytest.mark.nightly
 def test_a_run_resumes_only_with_the_same_files(monkeypatch):
     Path("shop.py").write_text(
         "import json\ndef handle(m): return b'%d' % len(json.loads(m.payload))"
@@ -73,6 +73,7 @@ def test_a_run_resumes_only_with_the_same_files(monkeypatch):
     assert {row["payload_bytes"] for row in results(runs)} == {3, 15}
 
 
+@pytest.mark.sample("zt.Rejected")
 @pytest.mark.parametrize("error", ["ValueError", "zt.Rejected"])
 def test_a_handler_that_fails_only_at_the_smallest_size_fails_the_check(error, capsys):
     Path("shop.py").write_text(

@@ -105,7 +105,6 @@ def test_a_run_that_is_interrupted_before_its_sustained_load_resumes_with_it(tmp
     assert last["count"] == last["sent"] > 0
 
 
-@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_fixture_sees_a_pause_in_every_tested_variant(tmp_path):
     (tmp_path / "test_own.py").write_text(PAUSING_TEST)

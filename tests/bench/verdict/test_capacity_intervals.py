@@ -95,7 +95,7 @@ def coverage_and_width(runs, truth, name):
     return held, median(share.high / share.low for share in shares)
 
 
-@pytest.mark.nightly
+@pytest.mark.sample("queue")
 @pytest.mark.parametrize("server", SERVERS.values(), ids=SERVERS)
 def test_fitted_intervals_are_narrower_and_hold_the_true_share_in_nine_of_ten_runs(server):
     noise = np.random.default_rng(1)

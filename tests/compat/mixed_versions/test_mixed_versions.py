@@ -76,6 +76,7 @@ def test_a_client_and_a_server_call_each_other_and_drain(start, builds):
     assert not failures(start(client, "client", start(server, "server"), "client", "server"))
 
 
+@pytest.mark.sample("new-old-new")
 @pytest.mark.parametrize("builds", [("old", "new", "old"), ("new", "old", "new")], ids="-".join)
 def test_a_client_calls_a_server_through_a_gateway(start, builds):
     client, gateway, server = builds

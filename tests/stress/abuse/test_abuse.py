@@ -96,7 +96,8 @@ def stage(tmp_path_factory):
 
 
 @pytest.mark.usefixtures("many_descriptors")
-@pytest.mark.parametrize("attack", parts(ATTACKS, in_ci=["half_close"]))
+@pytest.mark.sample("half_close")
+@pytest.mark.parametrize("attack", parts(ATTACKS))
 def test_the_server_keeps_serving_and_recovers_from_an_attack(attack, stage, checks, seed):
     checks.note(f"seed {seed}")
     with stage, monitored(stage, CONDITIONS.get(attack, Conditions()), checks, seed) as case:

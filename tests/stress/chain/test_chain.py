@@ -108,7 +108,8 @@ async def call_during_restarts(addresses, restarted):
     return outcomes
 
 
-@pytest.mark.parametrize("callers", parts(REPLICAS, in_ci=["pooled_peers"]))
+@pytest.mark.sample("pooled_peers")
+@pytest.mark.parametrize("callers", parts(REPLICAS))
 @pytest.mark.usefixtures("without_logging")
 def test_restarting_each_service_of_a_chain_fails_no_call_and_repeats_none(callers, checks, scale):
     count = REPLICAS[callers]

@@ -18,7 +18,7 @@ from tests.support.tiers import parts
 
 
 @pytest.mark.usefixtures("without_logging")
-@pytest.mark.parametrize("backend", parts(BACKENDS, in_ci=BACKENDS))
+@pytest.mark.parametrize("backend", parts(BACKENDS))
 def test_random_sequences_of_api_calls_deliver_every_message_once_and_in_order(
     backend, checks, scale, seed
 ):

@@ -9,7 +9,8 @@ from tests.support.tiers import parts
 pytestmark = pytest.mark.tools
 
 
-@pytest.mark.parametrize("client", parts(CLIENTS, in_ci=["pyzeebe"]))
+@pytest.mark.sample("pyzeebe")
+@pytest.mark.parametrize("client", parts(CLIENTS))
 def test_a_zeebe_client_completes_its_jobs_with_a_token_from_the_edge(client, tmp_path):
     assert sessions.with_token_endpoint(client, tmp_path) == ""
 
@@ -27,9 +28,8 @@ def test_killing_upstream_servers_causes_no_wrong_reply_repeated_call_or_missing
     restarts.run(tmp_path, scale(3, 16), checks)
 
 
-@pytest.mark.parametrize(
-    "restart", parts([rolling.with_java, rolling.with_etcd], in_ci=["with_etcd"])
-)
+@pytest.mark.sample("with_etcd")
+@pytest.mark.parametrize("restart", parts([rolling.with_java, rolling.with_etcd]))
 def test_graceful_restarts_of_upstream_servers_lose_no_call_or_etcd_watch_event(
     restart, tmp_path, checks, scale
 ):

@@ -21,7 +21,8 @@ from tests.support.tree import ROOT
 
 
 @pytest.mark.skipif(not heap.IS_MEASURABLE, reason="needs glibc's mallinfo2")
-@pytest.mark.parametrize("row", parts(map(":".join, TABLE), in_ci=["asyncio:zeebe"]))
+@pytest.mark.sample("asyncio:zeebe")
+@pytest.mark.parametrize("row", parts(map(":".join, TABLE)))
 def test_memory_does_not_grow_with_the_count_of_any_operation(row):
     command = [sys.executable, "-m", "tests.support.leaks", *row.split(":")]
     leaks = subprocess.check_output(command, cwd=ROOT, env=os.environ | heap.ENVIRONMENT, text=True)

@@ -163,7 +163,8 @@ class Load:
             self.disconnected = sum(node.statistics().closed.values())
 
 
-@pytest.mark.parametrize("kind", parts(PAYLOAD_BYTES, in_ci=["forward"]))
+@pytest.mark.sample("forward")
+@pytest.mark.parametrize("kind", parts(PAYLOAD_BYTES))
 @pytest.mark.usefixtures("without_logging")
 def test_an_overloaded_receiver_slows_its_senders_and_loses_nothing(kind, checks, scale):
     with ExitStack() as processes:

@@ -165,7 +165,7 @@ def ratio(run, load, count):
 
 @pytest.mark.usefixtures("many_descriptors", "without_logging")
 @pytest.mark.parametrize("loop", LOOPS)
-@pytest.mark.parametrize("load", parts(LOADS, in_ci=[load.__name__ for load in LOADS]))
+@pytest.mark.parametrize("load", parts(LOADS))
 def test_ten_times_the_load_costs_at_most_fifteen_times_the_cpu(load, loop, checks, scale):
     count = scale(2, LOADS[load])
     times = statistics.median(ratio(LOOPS[loop], load, count) for _ in range(scale(1, 3)))

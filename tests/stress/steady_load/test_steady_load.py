@@ -97,7 +97,8 @@ def _is_known(cells):
     return bool(cells) and all(cell.error <= cell.tolerance for cell in cells)
 
 
-@pytest.mark.parametrize("row", parts(ROWS, in_ci=["connect"]))
+@pytest.mark.sample("connect")
+@pytest.mark.parametrize("row", parts(ROWS))
 def test_short_windows_compare_the_variants_as_steady_load_does(row, checks, scale):
     workload, rate = ROWS[row]
     cycles_min = scale(1, 20)

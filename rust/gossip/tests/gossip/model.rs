@@ -11,6 +11,9 @@ const GENERATIONS: u64 = 2;
 /// The observed member stops refuting suspicions at this incarnation number, which keeps the state
 /// space finite.
 const LAST_INCARNATION: u32 = 2;
+/// `make stress` sets this variable. Without it, the test has a small depth.
+const IS_FULL_SCALE: bool = option_env!("ZTRANSPORT_FULL_SCALE").is_some();
+const STATES_MIN: usize = 10_000;
 
 /// A report about the observed member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -239,7 +242,9 @@ fn check_step(before: &GlobalState, after: &GlobalState) {
 fn g_30_g_31_two_members_agree_on_a_third_and_never_revert_its_state_in_any_message_order() {
     let mut seen = HashSet::from([GlobalState::first()]);
     let mut frontier = vec![GlobalState::first()];
-    while let Some(state) = frontier.pop() {
+    while let Some(state) = frontier.pop()
+        && (IS_FULL_SCALE || seen.len() <= STATES_MIN)
+    {
         state.check();
         for next in state.next() {
             check_step(&state, &next);
@@ -249,5 +254,5 @@ fn g_30_g_31_two_members_agree_on_a_third_and_never_revert_its_state_in_any_mess
         }
     }
     println!("{} states", seen.len());
-    assert!(seen.len() > 10_000, "too few states were explored");
+    assert!(seen.len() > STATES_MIN, "too few states were explored");
 }

@@ -14,7 +14,9 @@ use crate::world::{World, nth};
 
 /// A fixed seed, so that every run tests the same sequences.
 const SEED: [u8; 32] = *b"ztransport proto model test v1..";
-const CASES: u32 = 200;
+/// `make stress` sets this variable. Without it, the test has a small depth.
+const IS_FULL_SCALE: bool = option_env!("ZTRANSPORT_FULL_SCALE").is_some();
+const CASES: u32 = if IS_FULL_SCALE { 200 } else { 8 };
 
 impl World {
     /// Checks the events that both connections have produced against the model of their expected

@@ -7,3 +7,6 @@ mod leaving;
 mod partitions;
 mod random_faults;
 mod transport;
+
+/// `make stress` sets this variable. Without it, the costly tests have few and short runs.
+const IS_FULL_SCALE: bool = option_env!("ZTRANSPORT_FULL_SCALE").is_some();

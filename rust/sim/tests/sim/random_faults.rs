@@ -40,7 +40,8 @@ fn members_join_through_one_seed_and_converge_despite_loss() {
 
 #[test]
 fn g_40_all_member_tables_converge_after_random_faults() {
-    for seed in 1..=20 {
+    let seeds = if crate::IS_FULL_SCALE { 20 } else { 2 };
+    for seed in 1..=seeds {
         simulate(10, seed, 60).unwrap_or_else(|violation| panic!("{violation}"));
     }
 }

@@ -3,11 +3,13 @@
 
 use ztransport_sim::transport::{Campaign, simulate};
 
+use crate::IS_FULL_SCALE;
+
 /// Number of simulation runs, each with its own seed. It is chosen so that the test takes less than
 /// a minute.
-const RUNS: u64 = 24;
+const RUNS: u64 = if IS_FULL_SCALE { 24 } else { 1 };
 /// Virtual seconds of faults in each run.
-const SECONDS: u64 = 20;
+const SECONDS: u64 = if IS_FULL_SCALE { 20 } else { 2 };
 /// The states and faults that the runs must reach, so that the invariants are really exercised.
 const REQUIRED_COVERAGE: [&str; 36] = [
     "a call failed",
@@ -62,13 +64,17 @@ fn random_faults_violate_no_invariant_and_cover_every_required_state() {
         .iter()
         .filter(|cover| !campaign.coverage.contains_key(**cover));
     let missing: Vec<_> = missing.collect();
-    assert!(missing.is_empty(), "never reached: {missing:?}");
+    assert!(
+        missing.is_empty() || !IS_FULL_SCALE,
+        "never reached: {missing:?}"
+    );
 }
 
 #[test]
 fn the_same_random_seed_reproduces_an_engine_simulation_and_another_does_not() {
-    for seed in 1..=5 {
-        let traces = [simulate(seed, 8).trace, simulate(seed, 8).trace];
+    let (seeds, seconds) = if IS_FULL_SCALE { (5, 8) } else { (1, 1) };
+    for seed in 1..=seeds {
+        let traces = [simulate(seed, seconds).trace, simulate(seed, seconds).trace];
         assert_eq!(traces[0], traces[1], "seed {seed}");
     }
     assert_ne!(simulate(1, 1).trace, simulate(2, 1).trace);

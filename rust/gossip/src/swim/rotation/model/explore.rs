@@ -389,6 +389,9 @@ const WRONG_KEY: Scenario = scenario(&[A, B, MISTYPED], 3, (0, 1, 0));
 /// A scenario in which a member is given the new key before, during or after its join.
 const ROTATES_WHILE_JOINING: Scenario = scenario(&[A, B, JOINING], 2, (0, 0, 0));
 
+/// `make stress` sets this variable. Without it, only the small scenarios are explored.
+const IS_FULL_SCALE: bool = option_env!("ZTRANSPORT_FULL_SCALE").is_some();
+
 #[test]
 #[ignore = "model checker; `make test-all` runs it"]
 fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
@@ -404,6 +407,9 @@ fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
         (WRONG_KEY, 1_000),
         (ROTATES_WHILE_JOINING, 1_000),
     ] {
+        if states_min > 5_000 && !IS_FULL_SCALE {
+            continue;
+        }
         let states = explore(InjectedBug::None, scenario)
             .unwrap_or_else(|error| panic!("{scenario:?}: {error}"));
         assert!(
