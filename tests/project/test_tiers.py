@@ -35,7 +35,9 @@ def pytest_commands_of_ci():
     return re.findall(r"(?:-m |bin/)pytest +(.*)", recipes + script)
 
 
-def test_each_test_function_has_a_case_in_ci(tmp_path):
+def test_each_test_function_has_a_case_in_ci(tmp_path, monkeypatch):
+    # pytest-benchmark would take the child for a worker, and warn.
+    monkeypatch.delenv("PYTEST_XDIST_WORKER", raising=False)
     everything = ["--full-scale", "--benchmark"]
     output = tmp_path / "functions.json"
     command = [sys.executable, "-m", "tests.support.selections", output, *everything]

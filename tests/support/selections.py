@@ -12,6 +12,9 @@ from pathlib import Path
 
 import pytest
 
+# Without running, every snapshot counts as unused.
+ONLY_COLLECT = ("--collect-only", "-qqq", "-n0", "--snapshot-warn-unused")
+
 
 class Selection:
     def pytest_collection_finish(self, session):
@@ -22,7 +25,7 @@ def main(output, *command_lines):
     found = []
     for line in command_lines:
         selection = Selection()
-        status = pytest.main([*shlex.split(line), "--collect-only", "-qqq", "-n0"], [selection])
+        status = pytest.main([*shlex.split(line), *ONLY_COLLECT], [selection])
         assert status == pytest.ExitCode.OK, line
         found.append(selection.functions)
     Path(output).write_text(json.dumps(found))
