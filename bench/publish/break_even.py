@@ -1,4 +1,4 @@
-"""The guide's section on a run of an HTTP server that has a break-even."""
+"""What the guide and the README show of an HTTP server's break-even."""
 
 from __future__ import annotations
 
@@ -25,6 +25,11 @@ def figure(result: Result) -> Figure:
     """Draw the section's chart."""
     evidence = result.main.evidence
     return break_even_chart.chart(evidence.sweep, evidence.break_evens[st.TLS])
+
+
+def headline(result: Result) -> str:
+    """Quote the verdict, with a link to the run's conditions."""
+    return f"> {answers.verdict(result.main)} ([Details]({PAGE}#requests-on-a-connection))"
 
 
 def paragraphs(result: Result) -> list[str]:

@@ -275,8 +275,9 @@ def _sections_of_run(record: Path, result: Result) -> list[tuple[Path, str]]:
         parts = connection_memory.paragraphs(record, summary)
         return [(PAGE, _of_own_run("memory", record, summary, parts))]
     if break_even.is_shown(result):
-        parts = break_even.paragraphs(result)
-        return [(break_even.PAGE, _of_own_run("break_even", record, summary, parts))]
+        in_guide = _of_own_run("break_even", record, summary, break_even.paragraphs(result))
+        in_readme = _paragraphs("break_even", record, [break_even.headline(result)])
+        return [(break_even.PAGE, in_guide), (README, in_readme)]
     if result.sizes:
         advice, *rest = curve.paragraphs(result)
         parts = [advice, f"![{_SIZES_TITLE}]({_SIZES_CHART.name})", *rest]
