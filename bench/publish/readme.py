@@ -25,7 +25,7 @@ from ztransport_bench.report.text import (
 from ztransport_bench.result import Result
 from ztransport_bench.stats.intervals import Estimate
 
-_SHARED_CORE = "Sharing the servers' core slows the proxies."
+_SHARED_CORE = "The proxies shared the servers' core, which slows them."
 
 
 def speed(record: Record, chart: str, page: Path) -> list[str]:
